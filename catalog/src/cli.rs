@@ -2,10 +2,9 @@
 
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
-use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 use anyhow::{Context, Result};
-use bazaar_domain::{Address, config::stocks_file::parse_stocks};
-use bazaar_service::{
+use bazaar_protocol::{Address, config::stocks_file::parse_stocks};
+use bazaar_server::{
     CommonArgs, bind, check,
     process::{
         output,
@@ -16,6 +15,8 @@ use bazaar_service::{
 };
 use clap::Parser;
 use tokio_util::sync::CancellationToken;
+
+use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 
 /// The catalog: price, quantity and trading volume of every stock.
 #[derive(Debug, Parser)]

@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
+use bazaar_protocol::text::command_line;
+use bazaar_server::{http::listings::new_key, link::replicas::Replicas};
+use bazaar_shop::{
     Listing, Rejection, StockName,
     order::{Decision, Outcome},
 };
-use bazaar_service::link::replicas::Replicas;
-use bazaar_service::server::listings::new_key;
 use tokio_util::sync::CancellationToken;
 
 use crate::{catalog::Catalog, leader, ledger::Serving};
@@ -47,7 +47,7 @@ async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing]
     if missing.is_empty() {
         for listing in stocks.iter().filter(|listing| !is_known(listing.name)).take(ADDED_LATER_MAX) {
             let stock = listing.name;
-            let command = listing.command_line();
+            let command = command_line(listing);
             tracing::warn!(
                 "{stock} is in the stocks file but not listed, because the file is used only at the first start; to list \
                  it, run: {command}"
@@ -98,7 +98,7 @@ fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, IdempotencyKey, ListingChange};
+    use bazaar_shop::{Cents, IdempotencyKey, ListingChange};
 
     use super::*;
 

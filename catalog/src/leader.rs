@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Listing, Operation,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind,
     internal::{Submitted, ToReplica},
-    order::Decision,
 };
-use bazaar_service::{RequestContext, link::replicas::Replicas};
+use bazaar_server::{RequestContext, link::replicas::Replicas};
+use bazaar_shop::{Listing, Operation, order::Decision};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

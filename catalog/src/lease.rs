@@ -4,11 +4,11 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, MonotonicTime,
     internal::{CatalogHello, CatalogToReplica, ReplicaToCatalog},
 };
-use bazaar_service::{
+use bazaar_server::{
     link::{Dialer, Link, replicas::Replicas},
     ticks,
 };

@@ -3,11 +3,12 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use bazaar_domain::{Listing, config::ClusterConfig};
-use bazaar_service::{
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::{
     Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, process::start::Replaced, security::tls::Identity,
     serve, storage::data_dir::DataDir,
 };
+use bazaar_shop::Listing;
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -42,7 +43,7 @@ pub async fn run(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_service::telemetry::metrics::begin(&[metrics::METRICS, bazaar_service::telemetry::metrics::DATA]);
+    bazaar_server::telemetry::metrics::begin(&[metrics::METRICS, bazaar_server::telemetry::metrics::DATA]);
     let tls = Tls::of_server(&config, Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;
@@ -98,7 +99,7 @@ async fn keep_flushing(
         let store = Arc::clone(&store);
         let data = data.clone();
         let flush = move || {
-            bazaar_service::storage::disk::warn_if_low(&data);
+            bazaar_server::storage::disk::warn_if_low(&data);
             store.flush()
         };
         if let Err(error) = offload(flush).await {

@@ -7,11 +7,11 @@ use std::{
     time::Instant,
 };
 
-use bazaar_domain::{
+use bazaar_server::process::open_files;
+use bazaar_shop::{
     Stock, StockName,
     codec::{self, DecodeError},
 };
-use bazaar_service::process::open_files;
 use parking_lot::Mutex;
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch};
 use serde::{Deserialize, Serialize};
@@ -186,7 +186,7 @@ fn family_options() -> Options {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, StockName};
+    use bazaar_shop::{Cents, StockName};
 
     use super::*;
 
@@ -203,7 +203,7 @@ mod tests {
             is_open: true,
             counted_version: 1,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
         }
     }
@@ -271,7 +271,7 @@ mod tests {
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         store.flush().unwrap();
-        let record = bazaar_domain::codec::encode(&stock("A", 1));
+        let record = bazaar_shop::codec::encode(&stock("A", 1));
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();
         drop(store);
         let message = RocksStore::open(folder.path()).err().expect("a corrupt record").to_string();

@@ -6,11 +6,11 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     Address,
     config::{ClusterConfig, FrontendConfig},
 };
-use bazaar_service::process::start::read_cluster_config;
+use bazaar_server::process::start::read_cluster_config;
 use clap::Args;
 use futures::future::join_all;
 

@@ -8,18 +8,19 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    Playground,
-    startup::{Listeners, Options, run},
-};
 use anyhow::{Context, Result};
-use bazaar_domain::config::{ClusterConfig, ReadConsistency};
-use bazaar_service::{
+use bazaar_protocol::config::{ClusterConfig, ReadConsistency};
+use bazaar_server::{
     CommonArgs, bind, check,
     process::{output, start::main_with},
     security::tls::Identity,
 };
 use clap::Parser;
+
+use crate::{
+    Playground,
+    startup::{Listeners, Options, run},
+};
 
 /// With more instances on one machine, their ports would reach those of the order replicas.
 const INSTANCES_MAX: i64 = 50;

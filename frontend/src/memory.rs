@@ -1,8 +1,8 @@
 //! Limits the memory for large bodies of requests and responses. This also limits the work on them that other requests
 //! wait for.
 
-use bazaar_domain::{ApiError, ErrorKind};
-use bazaar_service::server::fair::{Pool, Share};
+use bazaar_protocol::{ApiError, ErrorKind};
+use bazaar_server::http::fair::{Pool, Share};
 
 const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 

@@ -10,8 +10,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_domain::config::ClusterConfig;
-use bazaar_service::{
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::{
     Auth, Clock, HttpLimits, Tls, ended_early,
     link::{Dialer, replicas::Replicas},
     process::open_files,
@@ -22,15 +22,13 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    dashboard,
-    dashboard::{Collector, Ui, control::Playground},
+    dashboard::{self, Collector, Ui, control::Playground},
     gateway::Gateway,
-    http,
-    http::{App, Timings},
+    http::{self, App, Timings},
     lookup::{Lookups, cache_log::CacheLog, catalog_client::CatalogClient, link::LinkTask, routing},
     memory::BodyMemory,
-    metrics, order_stream,
-    order_stream::Streams,
+    metrics,
+    order_stream::{self, Streams},
 };
 
 /// The default of `frontend.connections_max`. A hostile client can make a connection take about 100 KB. With this many, and
@@ -90,7 +88,7 @@ pub async fn run(
     config: Arc<ClusterConfig>,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_service::telemetry::metrics::begin(&[metrics::METRICS]);
+    bazaar_server::telemetry::metrics::begin(&[metrics::METRICS]);
     let tls = Tls::of_server(&config, Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();

@@ -3,8 +3,8 @@
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result};
-use bazaar_domain::Address;
-use bazaar_service::{
+use bazaar_protocol::Address;
+use bazaar_server::{
     CommonArgs, bind, check,
     link::isolation,
     process::{

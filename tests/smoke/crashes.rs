@@ -1,13 +1,13 @@
 //! When a replica crashes, no order is lost or made twice, and the replica catches up afterwards.
 
 use anyhow::{Result, ensure};
-use bazaar_domain::status::events::EventDetails;
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
     wait_until,
     workload::Workload,
 };
+use bazaar_protocol::status::events::EventDetails;
 use futures::future::try_join_all;
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::config::ClusterConfig;
 use bazaar_harness::project;
+use bazaar_protocol::config::ClusterConfig;
 
 fn read(path: &str) -> Result<String> {
     fs::read_to_string(project().join(path)).with_context(|| format!("cannot read {path}"))

@@ -10,7 +10,8 @@ use std::{
 use bazaar_harness::project;
 use regex::Regex;
 
-const CRATES: [&str; 6] = ["catalog", "client", "common/domain", "common/service", "frontend", "order-raft"];
+const CRATES: [&str; 7] =
+    ["catalog", "client", "common/protocol", "common/server", "common/shop", "frontend", "order-raft"];
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());

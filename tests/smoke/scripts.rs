@@ -3,8 +3,8 @@
 use std::{fs, process::Command};
 
 use anyhow::{Result, ensure};
-use bazaar_domain::config::ClusterConfig;
 use bazaar_harness::project;
+use bazaar_protocol::config::ClusterConfig;
 use tempfile::TempDir;
 
 /// Runs shell commands after loading `scripts/lib.sh`; returns their output.

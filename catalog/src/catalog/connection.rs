@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind,
     internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, PREFETCHES_MAX, Serving},
 };
-use bazaar_service::{link::Link, server::fair::Client};
+use bazaar_server::{http::fair::Client, link::Link};
 
 use super::{Catalog, FRONTENDS_MAX, frontends::Location};
 use crate::{ledger::CacheId, metrics::REFUSED_LOOKUPS};

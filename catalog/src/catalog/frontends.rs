@@ -9,14 +9,14 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     MonotonicTime,
     api::leases::{FrontendStatus, HolderStatus},
     config::LeaseConfig,
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToFrontend, InvalidatedStocks},
 };
-use bazaar_service::{RequestContext, link::LinkSender, server::fair::Client};
+use bazaar_server::{RequestContext, http::fair::Client, link::LinkSender};
 
 use crate::{
     ledger::{CacheId, Ledger},

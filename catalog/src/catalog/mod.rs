@@ -10,13 +10,13 @@ use std::{
 };
 
 use anyhow::anyhow;
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind, MonotonicTime,
     api::leases::FrontendStatus,
     config::LeaseConfig,
     internal::{InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
 };
-use bazaar_service::{
+use bazaar_server::{
     Clock, RequestContext, RequestId, offload,
     process::supervise::AbortOnPanic,
     telemetry::{
@@ -350,7 +350,7 @@ fn stopping() -> ApiError {
 mod tests {
     use std::path::PathBuf;
 
-    use bazaar_domain::codec::DecodeError;
+    use bazaar_shop::codec::DecodeError;
 
     use super::*;
     use crate::{ledger::InventoryCopy, store::StoreError};

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use axum::{extract::State, http::HeaderMap, response::Response};
-use bazaar_domain::{
-    ApiError, ErrorKind, Listing,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::listings::{LISTING_ERRORS, Leader},
     api::{
         Data,
         admin::{ListingReceipt, ListingRequest},
     },
-    order::Decision,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure,
+    http::listings::{self, Body},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
-    server::listings::{self, Body, LISTING_ERRORS, Leader},
 };
+use bazaar_shop::{Listing, order::Decision};
 
 use super::AppState;
 use crate::leader;

@@ -10,17 +10,17 @@ use axum::{
     response::Response,
     routing::get,
 };
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind,
     api::{Data, leases::FrontendStatus},
     internal::{CacheHello, Protocol},
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Auth, JsonResponse, Routes, Tls,
+    http::probes::liveness_and_metrics,
     link::{Hello, replicas::Replicas},
     openapi,
     security::{auth::tokens::Permission, tls::Identity},
-    server::probes::liveness_and_metrics,
     telemetry::process::note_disk,
 };
 use utoipa_axum::{router::OpenApiRouter, routes};

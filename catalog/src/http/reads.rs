@@ -7,8 +7,8 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{
-    Cents, ClusterNumber, ErrorKind, Rejection, Stock, StockName,
+use bazaar_protocol::{
+    ClusterNumber, ErrorKind,
     api::{
         Consistency, Data, LookupQuery, StockView,
         schemas::stock_example,
@@ -16,11 +16,13 @@ use bazaar_domain::{
     },
     internal::headers,
 };
-use bazaar_service::{
-    ApiFailure, JsonResponse, Query, offload,
+use bazaar_server::{
+    ApiFailure, JsonResponse, Query,
+    http::extract::add_cluster_header,
+    offload,
     openapi::{Ready, TEXT},
-    server::extract::add_cluster_header,
 };
+use bazaar_shop::{Cents, Rejection, Stock, StockName};
 use serde::{Deserialize, Serialize};
 
 use super::AppState;

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bazaar_domain::{MonotonicTime, StockName, internal::InvalidatedStocks};
+use bazaar_protocol::{MonotonicTime, internal::InvalidatedStocks};
+use bazaar_shop::StockName;
 
 use super::StockUpdate;
 

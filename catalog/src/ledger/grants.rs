@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::MonotonicTime;
+use bazaar_protocol::MonotonicTime;
 
 /// More than enough for one leader. Dropping a lease is safe; the catalog may only become unavailable earlier.
 const GRANTS_MAX: usize = 64;

@@ -3,9 +3,12 @@
 //! Requests can be late, repeated, or from a leader that has been replaced. None of that makes their content wrong,
 //! because committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
 
-use bazaar_domain::{
-    ApiError, Stock, StockChange,
+use bazaar_protocol::{
+    ApiError,
     internal::{InventorySnapshot, PublishBatch},
+};
+use bazaar_shop::{
+    Stock, StockChange,
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
 };
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{MonotonicTime, Stock, StockChange, StockName, internal::InventorySnapshot};
+use bazaar_protocol::{MonotonicTime, internal::InventorySnapshot};
+use bazaar_shop::{Stock, StockChange, StockName};
 
 /// The inventory as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

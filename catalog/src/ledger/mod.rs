@@ -16,15 +16,15 @@ mod tests;
 
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
-use bazaar_domain::{
-    MonotonicTime, Stock, StockName,
+use bazaar_protocol::{
+    MonotonicTime,
     api::stock_list::{StockList, StockPage},
     config::LeaseConfig,
-    digest::StocksChecksum,
     internal::{Fetch, InvalidatedStocks, LeaseGrant, PublishReply},
 };
+use bazaar_shop::{Stock, StockName, digest::StocksChecksum};
 
-pub use bazaar_domain::internal::{Reading, Serving};
+pub use bazaar_protocol::internal::{Reading, Serving};
 pub use caches::CacheId;
 use caches::Caches;
 use grants::Grants;

@@ -2,7 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use bazaar_domain::MonotonicTime;
+use bazaar_protocol::MonotonicTime;
 
 use super::Ledger;
 

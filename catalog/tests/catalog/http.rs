@@ -5,11 +5,9 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
-    StockName,
-    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch},
-};
-use bazaar_service::{Caller, process::start::Replaced};
+use bazaar_protocol::internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch};
+use bazaar_server::{Caller, process::start::Replaced};
+use bazaar_shop::StockName;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, LASTING_LEASE_MS, RunningCatalog, eventually};

@@ -18,21 +18,21 @@ use axum::{
     routing::get,
 };
 use bazaar_catalog::{Options, run};
-use bazaar_domain::{
-    Operation, Outcome, Rejection, Stock, StockChange, StockName,
+use bazaar_protocol::{
     api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
         CacheHello, CatalogHello, CatalogToFrontend, CatalogToReplica, ClientHello, FrontendToCatalog, LeaseGrant,
         Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
     },
-    inventory::decide_listing,
-    order::Decision,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Caller, HttpLimits,
     link::{Dialer, Hello, Link, LinkSender},
     security::tls::{Connector, Identity},
+};
+use bazaar_shop::{
+    Operation, Outcome, Rejection, Stock, StockChange, StockName, inventory::decide_listing, order::Decision,
 };
 use bazaar_test_support::{openapi, wait::WAIT_MAX};
 use parking_lot::Mutex;
@@ -151,7 +151,7 @@ impl FakeLeader {
             is_stalled: false,
             no_space: false,
             quorum_ack_age_ms: Some(0),
-            cluster_version: bazaar_domain::version::NEWEST,
+            cluster_version: bazaar_shop::version::NEWEST,
             voters: vec![ServiceAddress { id: 3, service: self.address.clone() }],
         }
     }
@@ -192,7 +192,7 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
 
 async fn take_listings(leader: &FakeLeader, operations: Vec<Operation>) -> Submitted {
     let decide = |operation: &Operation| {
-        let Operation::Listing(listing) = operation else { panic!("not a listing change: {operation}") };
+        let Operation::Listing(listing) = operation else { panic!("not a listing change: {operation:?}") };
         leader.change(listing.name, |stock| decide_listing(stock, 0, listing))
     };
     let results: Vec<_> = operations.iter().map(decide).collect();
@@ -287,7 +287,7 @@ impl Cluster {
         let routes =
             Router::new().route(CatalogHello::PATH, get(connect)).route(ClientHello::PATH, get(connect_client));
         let routes = routes.with_state(Arc::clone(&leader));
-        tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         let replica = |id, service| {
             format!(
                 "[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n"

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use bazaar_domain::config::{ClusterConfig, TlsConfig};
-use bazaar_service::{
+use bazaar_protocol::config::{ClusterConfig, TlsConfig};
+use bazaar_server::{
     Caller, SecurityArgs,
     client::{UserToken, is_exposed},
     security::tls::{Connector, Identity},

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use bazaar_domain::{
-    Address, Listing, ReplicaId,
+use bazaar_protocol::{
+    Address, ReplicaId,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
         admin::{Finding, Inventory, ListingReceipt, ListingRequest, Transfer},
@@ -14,7 +14,8 @@ use bazaar_domain::{
     internal::headers,
     status::raft_view::{EntryView, RaftView},
 };
-use bazaar_service::{Caller, dns};
+use bazaar_server::{Caller, dns};
+use bazaar_shop::Listing;
 use futures::future::join_all;
 use reqwest::Response;
 use serde::{Serialize, de::DeserializeOwned};

@@ -1,6 +1,6 @@
 //! Turns a failed request into a sentence that says what to do next.
 
-use bazaar_domain::{ApiError, ErrorKind};
+use bazaar_protocol::{ApiError, ErrorKind};
 
 use crate::{
     api::frontend::Frontend,

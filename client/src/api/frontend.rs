@@ -9,8 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_domain::{
-    AccountId, IdempotencyKey, KeyScope, StockName,
+use bazaar_protocol::{
     api::{
         Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody,
         baskets::{AccountPage, AccountView, BasketBody, BasketPage, BasketView, ReturnBody},
@@ -20,9 +19,10 @@ use bazaar_domain::{
     internal::headers,
     limits::PAGE_ORDERS_MAX,
     query::FindEvents,
-    values::escape::url_encoded,
+    text::url_encoded,
 };
-use bazaar_service::{Caller, dns};
+use bazaar_server::{Caller, dns};
+use bazaar_shop::{AccountId, IdempotencyKey, KeyScope, StockName};
 use futures::{StreamExt, stream::FuturesUnordered};
 use reqwest::{RequestBuilder, Response, Url, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

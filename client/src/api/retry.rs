@@ -65,7 +65,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{ApiError, ErrorKind};
+    use bazaar_protocol::{ApiError, ErrorKind};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The command line: environment variables for all flags, and errors.
 
-use bazaar_service::process::output;
+use bazaar_server::process::output;
 use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
 
 use crate::output::{

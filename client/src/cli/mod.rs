@@ -6,8 +6,8 @@ pub mod manual;
 use std::{io, path::Path, process::ExitCode};
 
 use anyhow::{Context as _, Result};
-use bazaar_domain::{AccountId, Side};
-use bazaar_service::process::output;
+use bazaar_server::process::output;
+use bazaar_shop::{AccountId, Side};
 use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};
 
@@ -15,8 +15,7 @@ use crate::{
     commands::{
         experiments::{bench, failover, sweep, tour, workload},
         operations::{
-            backup,
-            backup::{recover, restore},
+            backup::{self, recover, restore},
             certs, check, cluster, config, init, log, members, ready, setup, status, tokens,
         },
         trading::{account, basket, orders, query, stocks, trade},

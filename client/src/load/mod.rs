@@ -14,11 +14,15 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use bazaar_domain::{StockName, status::failover::UnixMs};
-use bazaar_service::process::open_files;
+use bazaar_protocol::status::failover::UnixMs;
+use bazaar_server::process::open_files;
+use bazaar_shop::StockName;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
+use record::RecordFile;
+use report::{LoadReport, undecided_line};
 use tokio::{signal::unix::SignalKind, task::JoinSet};
+use trader::Trader;
 
 use crate::{
     api::frontend::Frontend,
@@ -28,9 +32,6 @@ use crate::{
         terminal::{Signals, print_note},
     },
 };
-use record::RecordFile;
-use report::{LoadReport, undecided_line};
-use trader::Trader;
 
 /// Longer than the frontend holds a trade while there is no leader.
 const TRADES_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_domain::{IdempotencyKey, Quantity, Side, StockName, api::OrderView};
+use bazaar_protocol::api::OrderView;
+use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,7 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::Cents;
+    use bazaar_shop::Cents;
 
     use super::*;
 
@@ -137,7 +138,7 @@ mod tests {
             quantity,
             price,
             stock_version,
-            time: bazaar_domain::Timestamp::from_millis(0),
+            time: bazaar_shop::Timestamp::from_millis(0),
             reference: None,
             key,
             account: None,

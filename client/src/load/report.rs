@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{IdempotencyKey, status::failover::UnixMs};
+use bazaar_protocol::status::failover::UnixMs;
+use bazaar_shop::IdempotencyKey;
 use serde::Serialize;
 
 use super::{

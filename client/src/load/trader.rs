@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bazaar_domain::{ErrorKind, IdempotencyKey, Quantity, Side, StockName, api::TradeBody};
+use bazaar_protocol::{ErrorKind, api::TradeBody};
+use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 

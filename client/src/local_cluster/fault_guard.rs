@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::ReplicaId;
+use bazaar_protocol::ReplicaId;
 use parking_lot::Mutex;
 
 use crate::{

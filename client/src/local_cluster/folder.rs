@@ -11,14 +11,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bazaar_service::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
+use bazaar_server::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
 use tokio::time::{Instant, sleep};
 
 use super::{names::Name, process::Running};
-use crate::location::{CONFIG_NOTE, resolved};
-use crate::output::{
-    exit::{CliError, Exit},
-    terminal::print_note,
+use crate::{
+    location::{CONFIG_NOTE, resolved},
+    output::{
+        exit::{CliError, Exit},
+        terminal::print_note,
+    },
 };
 
 /// How long to wait for another command that holds the lock. Longer than a process may take to stop.

@@ -1,12 +1,12 @@
 //! `bazaar cluster isolate` and `heal`.
 //!
-//! The replica cuts its own links when it gets a signal (`bazaar_service::link::isolation`), and says so in its health.
+//! The replica cuts its own links when it gets a signal (`bazaar_server::link::isolation`), and says so in its health.
 //! Nothing is stored here, so no note can outlive the process.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bazaar_domain::ReplicaId;
+use bazaar_protocol::ReplicaId;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,

@@ -2,8 +2,8 @@
 
 use std::{collections::HashMap, fmt, str::FromStr};
 
-use bazaar_domain::{Address, ReplicaId, config::ClusterConfig};
-use bazaar_service::parse_listener;
+use bazaar_protocol::{Address, ReplicaId, config::ClusterConfig};
+use bazaar_server::parse_listener;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// With more frontends, their ports would collide with those of the other processes.

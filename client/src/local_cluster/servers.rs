@@ -11,8 +11,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::config::ClusterConfig;
-use bazaar_service::process::start::read_config_file;
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::process::start::read_config_file;
 use futures::future::try_join_all;
 use tokio::{
     process::Command,

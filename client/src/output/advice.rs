@@ -6,7 +6,7 @@
 
 use std::{env, path::Path, sync::OnceLock};
 
-use bazaar_domain::values::escape::shell_word;
+use bazaar_protocol::text::shell_word;
 
 use crate::location::resolved;
 

@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
-use bazaar_domain::{ApiError, CommitStatus, ErrorKind, IdempotencyKey};
-use bazaar_service::CallError;
+use bazaar_protocol::{ApiError, CommitStatus, ErrorKind};
+use bazaar_server::CallError;
+use bazaar_shop::IdempotencyKey;
 use rustls::AlertDescription;
 use serde_json::{Map, Value, json};
 

@@ -9,7 +9,7 @@ pub mod verdicts;
 use std::{fmt::Display, path::Path, pin::pin, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow};
-pub use bazaar_domain::status::health::counted;
+pub use bazaar_protocol::status::health::counted;
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 use tokio::time::timeout;

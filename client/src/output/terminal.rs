@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use bazaar_service::process::{output::is_dumb_terminal, start};
+use bazaar_server::process::{output::is_dumb_terminal, start};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
@@ -24,7 +24,7 @@ use crate::{
     system::ignores_hangup,
 };
 
-pub use bazaar_service::process::output::print_line;
+pub use bazaar_server::process::output::print_line;
 
 /// How often a live line is redrawn.
 const TICK: Duration = Duration::from_millis(200);

@@ -15,10 +15,11 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use bazaar_domain::{
-    Cents, ErrorKind, IdempotencyKey, Side, StockName, Timestamp,
+use bazaar_protocol::{
+    ErrorKind,
     api::{OrderView, StockView, TradeBody},
 };
+use bazaar_shop::{Cents, IdempotencyKey, Side, StockName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -81,7 +82,7 @@ impl Fake {
             trade_volume: 0,
             version: 1,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
             max_quantity: None,
         };
@@ -266,7 +267,7 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
             trade_volume: 0,
             version: 1,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
             max_quantity: None,
         },

@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{Cents, IdempotencyKey, Quantity, Side, StockName, api::OrderView};
+use bazaar_protocol::api::OrderView;
+use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side, StockName};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     Address, MonotonicTime, ReplicaId,
     api::{Data, DigestView, Health, MemberView, Role, leases::FrontendStatus},
     config::ClusterConfig,
@@ -15,7 +15,7 @@ use bazaar_domain::{
         raft_view::RaftView,
     },
 };
-use bazaar_service::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
+use bazaar_server::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
 use futures::future::{join, join_all, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

@@ -15,8 +15,8 @@ use axum::{
     http::{HeaderMap, HeaderName},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ErrorKind, api::Data};
-use bazaar_service::{
+use bazaar_protocol::{ErrorKind, api::Data};
+use bazaar_server::{
     ApiFailure, Json, JsonResponse,
     security::other_sites::{is_for_loopback, is_same_origin},
 };

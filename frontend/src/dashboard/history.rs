@@ -1,6 +1,6 @@
 //! Reconstructs failovers from the events of the replicas and the observations of this frontend.
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     status::{
         events::{EventDetails, RaftEvent},
@@ -191,7 +191,7 @@ fn lost(newest: u64, orders: Orders) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::status::events::EventDetails;
+    use bazaar_protocol::status::events::EventDetails;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use bazaar_domain::status::raft_view::{EntryState, LogView};
+use bazaar_protocol::status::raft_view::{EntryState, LogView};
 
 use super::model::ReplicaState;
 
@@ -108,7 +108,7 @@ fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::status::raft_view::{FollowerView, LogPosition};
+    use bazaar_protocol::status::raft_view::{FollowerView, LogPosition};
 
     use super::*;
     use crate::dashboard::fixtures::replica;

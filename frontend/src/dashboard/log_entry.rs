@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use bazaar_domain::{AccountId, api::Data, status::raft_view::EntryView};
-use bazaar_service::{Caller, security::auth::Sender};
+use bazaar_protocol::{api::Data, status::raft_view::EntryView};
+use bazaar_server::{Caller, security::auth::Sender};
+use bazaar_shop::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
 

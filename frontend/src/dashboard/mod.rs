@@ -24,8 +24,8 @@ mod traffic;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bazaar_domain::{ReplicaId, status::health::ClusterState};
-use bazaar_service::{Auth, Caller, server::fair::Pool};
+use bazaar_protocol::{ReplicaId, status::health::ClusterState};
+use bazaar_server::{Auth, Caller, http::fair::Pool};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},

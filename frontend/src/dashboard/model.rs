@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     status::{

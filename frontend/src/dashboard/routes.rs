@@ -10,8 +10,8 @@ use axum::{
     response::{Html, IntoResponse, Redirect, Response},
     routing::{get, post},
 };
-use bazaar_domain::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
-use bazaar_service::{
+use bazaar_protocol::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
+use bazaar_server::{
     ApiFailure,
     security::auth::{Sender, tokens::Permission},
 };

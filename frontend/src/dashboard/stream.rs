@@ -10,11 +10,11 @@ use axum::{
         sse::{Event, KeepAlive},
     },
 };
-use bazaar_domain::ErrorKind;
-use bazaar_service::{
+use bazaar_protocol::ErrorKind;
+use bazaar_server::{
     ApiFailure,
+    http::fair::{Client, Share},
     security::auth::Sender,
-    server::fair::{Client, Share},
 };
 use futures::{Stream, StreamExt, stream};
 use serde::Serialize;

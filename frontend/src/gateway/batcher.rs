@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
     limits::{BATCH_TRADES_MAX, READS_ORDERS_MAX},
-    order::Decision,
     query::{Query, QueryResult},
 };
-use bazaar_service::CallError;
+use bazaar_server::CallError;
+use bazaar_shop::{Operation, order::Decision};
 
 use super::{
     outages::TradeCounts,

@@ -13,18 +13,21 @@ mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation, ReplicaId,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind, ReplicaId,
     api::LeaderView,
     config::ClusterConfig,
-    order::Decision,
     query::{NewestOrder, TypedQuery},
-    version::{self, ClusterVersion},
 };
-use bazaar_service::{
+use bazaar_server::{
     Clock,
+    http::fair::{Pool, Share},
     link::replicas::Replicas,
-    server::fair::{Pool, Share},
+};
+use bazaar_shop::{
+    Operation,
+    order::Decision,
+    version::{self, ClusterVersion},
 };
 use parking_lot::Mutex;
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bazaar_domain::{MonotonicTime, ReplicaId};
+use bazaar_protocol::{MonotonicTime, ReplicaId};
 
 /// The oldest outage is forgotten first.
 pub const OUTAGES_MAX: usize = 16;

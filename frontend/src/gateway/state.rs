@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{ApiError, ErrorKind, MonotonicTime, Operation, ReplicaId, query::Query};
+use bazaar_protocol::{ApiError, ErrorKind, MonotonicTime, ReplicaId, query::Query};
+use bazaar_shop::Operation;
 
 use super::{
     batcher::{Batcher, CallId, Input, Output},

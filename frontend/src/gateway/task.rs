@@ -8,17 +8,18 @@ use std::{
 };
 
 use ::metrics::{Counter, Histogram};
-use bazaar_domain::{
-    ApiError, Operation, ReplicaId,
+use bazaar_protocol::{
+    ApiError, ReplicaId,
     internal::{ClientHello, Refusal, ReplyTo, Submitted, ToReplica},
     query::{Query, QueryResult},
 };
-use bazaar_service::{
+use bazaar_server::{
     CallError, Clock, RequestContext,
+    http::fair::Share,
     link::{Dialer, LinkSender, directory::Directory, replicas::Replicas},
-    server::fair::Share,
     telemetry::{request_log, traces::Span},
 };
+use bazaar_shop::Operation;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;

@@ -7,18 +7,18 @@ use axum::{
     http::StatusCode,
     response::Response,
 };
-use bazaar_domain::{
-    AccountId, StockName,
+use bazaar_protocol::{
     api::{
         Data,
         baskets::{AccountPage, AccountView, PositionView},
     },
     query::PositionsOf,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Query,
     security::auth::{Sender, tokens::Permission},
 };
+use bazaar_shop::{AccountId, StockName};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -6,24 +6,27 @@ use axum::{
     extract::{Path, Request, State, rejection::PathRejection},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{
-    AccountId, ApiError, ErrorKind, KeyScope, Operation, Outcome,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
     api::{
         Data, ErrorBody,
         baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, ConfirmBody},
     },
+    limits::{BASKET_BODY_BYTES_MAX, TRADE_BODY_BYTES_MAX},
+};
+use bazaar_server::{
+    ApiFailure, Query,
+    http::{extract::json_line, fair::Share},
+    openapi::{KeyHeader, SUBMIT_ERRORS},
+    security::auth::{Sender, tokens::Permission},
+};
+use bazaar_shop::{
+    AccountId, KeyScope, Operation, Outcome,
     basket::Basket,
-    limits::{BASKET_BODY_BYTES_MAX, BASKET_LINES_USUAL, TRADE_BODY_BYTES_MAX},
+    filter::OpenHolds,
+    limits::BASKET_LINES_USUAL,
     operation::{BasketAction, BasketRequest},
     order::Decision,
-    query::OpenHolds,
-};
-use bazaar_service::{
-    ApiFailure, Query,
-    openapi::{KeyHeader, SUBMIT_ERRORS},
-    security::auth::Sender,
-    security::auth::tokens::Permission,
-    server::{extract::json_line, fair::Share},
 };
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};

@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::get,
 };
-use bazaar_domain::ErrorKind;
-use bazaar_service::ApiFailure;
+use bazaar_protocol::ErrorKind;
+use bazaar_server::ApiFailure;
 use utoipa_swagger_ui::{Config, serve};
 
 /// Swagger UI needs inline styles, and images in its style sheet.

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use axum::{extract::State, http::HeaderMap, response::Response};
-use bazaar_domain::{
-    AccountId, ErrorKind, StockName, Timestamp,
+use bazaar_protocol::{
+    ErrorKind,
     api::events::{EventPage, EventView},
     query::{FindEvents, FoundEvents},
 };
-use bazaar_service::{ApiFailure, openapi::ClusterHeader, security::auth::Sender, server::extract::Query};
+use bazaar_server::{ApiFailure, http::extract::Query, openapi::ClusterHeader, security::auth::Sender};
+use bazaar_shop::{AccountId, StockName, Timestamp};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -7,7 +7,7 @@ use axum::{
     http::HeaderMap,
     response::Response,
 };
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind,
     api::{
         Data, LookupQuery, OrderPage, OrderView, TradeBody,
@@ -16,11 +16,11 @@ use bazaar_domain::{
     },
     limits::TRADE_BODY_BYTES_MAX,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Query,
+    http::extract::parse_object,
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS, TRADE_ERRORS},
     security::auth::Sender,
-    server::extract::parse_object,
 };
 use serde::Deserialize;
 

@@ -7,8 +7,9 @@ use axum::{
     http::StatusCode,
     response::Response,
 };
-use bazaar_domain::{StockName, api::Data};
-use bazaar_service::ApiFailure;
+use bazaar_protocol::api::Data;
+use bazaar_server::ApiFailure;
+use bazaar_shop::StockName;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -8,16 +8,17 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::Response,
 };
-use bazaar_domain::{
-    AccountId, ApiError, ErrorKind, Quantity, Side, StockName,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
     api::{Data, OrderView, TradeBody},
     limits::TRADE_BODY_BYTES_MAX,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Payload, Query,
+    http::extract::{accept_media_type, parse_json},
     security::auth::Sender,
-    server::extract::{accept_media_type, parse_json},
 };
+use bazaar_shop::{AccountId, Quantity, Side, StockName};
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, IgnoredAny},
@@ -36,7 +37,7 @@ use crate::lookup::catalog_client::Consistency;
 #[derive(Serialize)]
 struct FlatStock<'a> {
     stock_name: &'a StockName,
-    price: bazaar_domain::Cents,
+    price: bazaar_shop::Cents,
     trade_volume: u64,
     quantity: u64,
 }
@@ -240,7 +241,7 @@ pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Respo
     let order = LegacyOrder {
         order_no: order.number,
         stock_name: order.name,
-        trade_type: order.legacy_side.map_or_else(|| order.side.to_string(), String::from),
+        trade_type: order.legacy_side.clone().map_or_else(|| order.side.to_string(), String::from),
         quantity: order.quantity,
     };
     Ok(reader.add_cluster_header(exact(StatusCode::OK, &Data { data: order })))

@@ -32,16 +32,18 @@ use axum::{
     response::Response,
     routing::get,
 };
-use bazaar_domain::{ErrorKind, StockName, internal::headers};
-use bazaar_service::{
-    ApiFailure, Auth, HttpService, Routes, Tls, openapi,
-    security::tls::Identity,
-    server::{
+use bazaar_protocol::{ErrorKind, internal::headers};
+use bazaar_server::{
+    ApiFailure, Auth, HttpService, Routes, Tls,
+    http::{
         extract::json_line,
         fair::Share,
         probes::{liveness, liveness_and_metrics},
     },
+    openapi,
+    security::tls::Identity,
 };
+use bazaar_shop::StockName;
 use serde::Serialize;
 use utoipa_axum::{router::OpenApiRouter, routes};
 

@@ -7,27 +7,32 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode},
     response::Response,
 };
-use bazaar_domain::{
-    AccountId, ErrorKind, IdempotencyKey, Order, StockName,
+use bazaar_protocol::{
+    ErrorKind,
     api::{
         Data, KeyOutcome, OrderPage, OrderView, RejectionView,
         baskets::{BasketReturn, BasketView},
         schemas::order_example,
     },
-    basket::{Basket, RejectedLines},
     internal::headers,
-    limits::{BASKET_LINES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
-    order::Outcome,
+    limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{
-        AccountFilter, BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey,
-        Page, RejectedLinesOf, TypedQuery,
+        BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, ReadOrder,
+        RejectedLinesOf, TypedQuery,
     },
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure,
+    http::extract::{add_cluster_header, named_cluster},
     openapi::ClusterHeader,
     security::auth::Sender,
-    server::extract::{add_cluster_header, named_cluster},
+};
+use bazaar_shop::{
+    AccountId, IdempotencyKey, StockName,
+    basket::{Basket, RejectedLines},
+    filter::AccountFilter,
+    limits::BASKET_LINES_MAX,
+    order::Outcome,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -84,7 +89,7 @@ impl<'a> Reader<'a> {
 
     /// # Errors
     /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
-    pub(super) async fn order(&self, number: &str) -> Result<Order, ApiFailure> {
+    pub(super) async fn order(&self, number: &str) -> Result<ReadOrder, ApiFailure> {
         let _timer = Timer::start(&self.app.timings.order);
         let order = self.read(OrderByNumber(parse_number("order number", number)?)).await?;
         let visible = order.filter(|order| self.sender.sees(order.account.as_ref()));

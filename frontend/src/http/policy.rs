@@ -5,11 +5,11 @@ use axum::{
     http::{Method, Uri},
     response::Response,
 };
-use bazaar_domain::ApiError;
-use bazaar_service::{
+use bazaar_protocol::ApiError;
+use bazaar_server::{
     Auth,
+    http::middleware::PublicPolicy,
     security::auth::{Sender, tokens::Permission},
-    server::middleware::PublicPolicy,
 };
 use metrics::Counter;
 

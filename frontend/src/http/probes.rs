@@ -8,13 +8,13 @@ use std::{
 };
 
 use axum::{extract::State, http::StatusCode, response::Response};
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind, ReplicaId,
     api::{Data, LeaderView},
     config::ClusterConfig,
     query::StocksFrom,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Caller, Query, RequestId,
     openapi::{Ready, TEXT},
 };

@@ -8,20 +8,24 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{
-    ApiError, ErrorKind, Listing, StockName,
-    api::admin::{ListingReceipt, ListingRequest},
-    api::{Data, LookupQuery, StockView, schemas::stock_example, stock_list::StockPageQuery},
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::listings::{LISTING_ERRORS, Leader},
+    api::{
+        Data, LookupQuery, StockView,
+        admin::{ListingReceipt, ListingRequest},
+        schemas::stock_example,
+        stock_list::StockPageQuery,
+    },
     internal::headers,
-    order::Decision,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Query,
+    http::{extract::add_cluster_header, listings},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
-    server::extract::add_cluster_header,
-    server::listings::{self, LISTING_ERRORS, Leader},
 };
+use bazaar_shop::{Listing, StockName, order::Decision};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, mark_if_stale, path_stock, writes};

@@ -8,10 +8,9 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{AccountId, ClusterNumber, api::schemas::order_example};
-use bazaar_service::{
-    ApiFailure, Query, openapi::ClusterHeader, security::auth::Sender, server::extract::named_cluster,
-};
+use bazaar_protocol::{ClusterNumber, api::schemas::order_example};
+use bazaar_server::{ApiFailure, Query, http::extract::named_cluster, openapi::ClusterHeader, security::auth::Sender};
+use bazaar_shop::AccountId;
 use serde::Deserialize;
 use utoipa::IntoParams;
 

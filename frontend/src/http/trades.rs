@@ -7,20 +7,20 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{
-    ApiError, ErrorKind, Operation, Order, Rejection, Trade,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
     api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody, trade_result},
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
-    operation::Return,
-    order::Decision,
     query::OutcomeByKey,
+    query::ReadOrder,
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure,
+    http::extract::{add_cluster_header, named_cluster, reject_if_match},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
-    server::extract::{add_cluster_header, named_cluster, reject_if_match},
 };
+use bazaar_shop::{Operation, Order, Rejection, Trade, operation::Return, order::Decision};
 
 use super::{
     App, Timer, json, large_json,
@@ -54,8 +54,8 @@ pub(super) async fn execute(
     let order = match (&decision, versions::receipt(&decision, trade.stock_version)) {
         (_, Err(rejection)) => Err(rejection),
         (&Decision::Ordered { number, stock_version, price, time }, Ok(_)) => {
-            let order = Order::of_trade(&trade, trade.key.normalized(), number, stock_version, price, time);
-            Ok(new_order_view(head, &order))
+            let record = Order::of_trade(&trade, trade.key.normalized(), number, stock_version, price, time);
+            Ok(new_order_view(head, &ReadOrder { record, returned: 0 }))
         }
         // A replay. Outcomes are stored without the price and the time.
         (_, Ok(receipt)) => read_order(app, head, receipt.transaction_number).await,
@@ -64,7 +64,7 @@ pub(super) async fn execute(
 }
 
 /// An order as the request that has made it sees it.
-fn new_order_view(head: &WriteHead, order: &Order) -> OrderView {
+fn new_order_view(head: &WriteHead, order: &ReadOrder) -> OrderView {
     OrderView { transaction_number: Some(order.number), ..OrderView::seen_by(order, head.sender.scope()) }
 }
 

@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::{
-    ApiError, ErrorKind, Trade,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
     api::{
         TradeReceipt,
         cluster_number::{NO_VERSION, is_own},
         trade_result,
     },
-    operation::Return,
-    order::Decision,
     query::OutcomeByKey,
 };
+use bazaar_shop::{Trade, operation::Return, order::Decision};
 use futures::future::try_join_all;
 
 use crate::gateway::Gateway;

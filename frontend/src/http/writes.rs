@@ -9,15 +9,14 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{
-    ApiError, Cents, ClusterNumber, CommitStatus, ErrorKind, IdempotencyKey, Operation, internal::headers,
-    operation::Actor, order::Decision,
-};
-use bazaar_service::{
-    ApiFailure, Payload, offload,
+use bazaar_protocol::{ApiError, ClusterNumber, CommitStatus, ErrorKind, internal::headers};
+use bazaar_server::{
+    ApiFailure, Payload,
+    http::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
+    offload,
     security::auth::{Sender, tokens::Permission},
-    server::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
 };
+use bazaar_shop::{Cents, IdempotencyKey, Operation, operation::Actor, order::Decision};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 

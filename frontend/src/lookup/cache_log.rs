@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bazaar_domain::StockName;
+use bazaar_shop::StockName;
 use tokio::{fs::File, io::AsyncWriteExt, sync::mpsc};
 
 /// Lines are dropped when more are queued, so that a slow disk does not slow down lookups.

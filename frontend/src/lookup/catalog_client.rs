@@ -5,19 +5,20 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, HeaderValue};
-use bazaar_domain::{
-    Address, ApiError, ErrorKind, Rejection,
+use bazaar_protocol::{
+    Address, ApiError, ErrorKind,
     api::{ErrorBody, stock_list::StockPage},
     config::ReadConsistency,
     internal::{Fetch, Reading, headers},
     limits::INTERNAL_BODY_BYTES_MAX,
 };
-use bazaar_service::{
+use bazaar_server::{
     CallError, Caller, RequestContext, RequestId,
+    http::{extract::named_cluster, fair::Pool},
     process::open_files,
-    server::{extract::named_cluster, fair::Pool},
     telemetry::traces::{Span, TRACEPARENT},
 };
+use bazaar_shop::Rejection;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{

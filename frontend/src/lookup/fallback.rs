@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeMap, future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
 
-use bazaar_domain::{
-    ApiError, ErrorKind, Stock, StockName,
+use bazaar_protocol::{
+    ApiError, ErrorKind,
     api::stock_list::{StockList, StockPage},
     limits::PAGE_STOCKS_MAX,
     query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };
-use bazaar_service::{RequestId, offload, server::extract::json_line};
+use bazaar_server::{RequestId, http::extract::json_line, offload};
+use bazaar_shop::{Stock, StockName};
 use tokio::time::{sleep, timeout};
 
 use crate::{

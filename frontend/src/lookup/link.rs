@@ -9,16 +9,17 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
-    MonotonicTime, Stock,
+use bazaar_protocol::{
+    MonotonicTime,
     internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading},
 };
-use bazaar_service::{
+use bazaar_server::{
     RequestContext, RequestId,
     link::{Dialer, Link, replicas::Replicas},
     telemetry::traces::Span,
     ticks,
 };
+use bazaar_shop::Stock;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

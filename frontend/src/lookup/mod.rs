@@ -13,8 +13,9 @@ use std::sync::{
 };
 
 use ::metrics::Counter;
-use bazaar_domain::{ApiError, MonotonicTime, StockName, internal::Fetch};
-use bazaar_service::{Clock, process::supervise::AbortOnPanic};
+use bazaar_protocol::{ApiError, MonotonicTime, internal::Fetch};
+use bazaar_server::{Clock, process::supervise::AbortOnPanic};
+use bazaar_shop::StockName;
 use parking_lot::Mutex;
 
 use crate::{

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bazaar_domain::{MonotonicTime, internal::Serving};
+use bazaar_protocol::{MonotonicTime, internal::Serving};
 
 /// After this time without a response from the first source, the other one is asked too. More than a round trip.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);

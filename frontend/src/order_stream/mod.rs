@@ -13,12 +13,13 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use ::metrics::{Counter, Gauge};
-use bazaar_domain::{
-    ApiError, ClusterNumber, ErrorKind, Order,
+use bazaar_protocol::{
+    ApiError, ClusterNumber, ErrorKind,
     limits::PAGE_ORDERS_MAX,
+    query::ReadOrder,
     query::{FindEvents, FoundEvents, OrdersAfter, Page},
 };
-use bazaar_service::server::fair::{Client, Pool};
+use bazaar_server::http::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -109,7 +110,7 @@ impl Streams {
     }
 
     /// The orders after a number, without gaps.
-    async fn page(&self, after: u64, limit: usize) -> Result<Page<Order>, ApiError> {
+    async fn page(&self, after: u64, limit: usize) -> Result<Page<ReadOrder>, ApiError> {
         let page = self.gateway.query(OrdersAfter { after, limit }).await?;
         if page.items.iter().zip(after..).any(|(order, previous)| order.number - 1 != previous) {
             return Err(ApiError::new(ErrorKind::Internal, "the leader's orders have a gap; run: bazaar check"));

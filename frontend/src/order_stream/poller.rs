@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::query::FoundEvents;
+use bazaar_protocol::query::FoundEvents;
 use tokio::time::{sleep, timeout};
 
 use super::{Streams, ring::Ring};

@@ -6,11 +6,14 @@ use std::{
     time::Instant,
 };
 
-use bazaar_domain::{
-    ClusterNumber, KeyScope,
+use bazaar_protocol::{
+    ClusterNumber,
     api::{OrderView, events::EventView},
+};
+use bazaar_shop::{
+    KeyScope,
     feed::{Event, Progress},
-    query::AccountFilter,
+    filter::AccountFilter,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
@@ -202,9 +205,7 @@ pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
 fn serialize(event: &Event, cluster: Option<&Arc<str>>, filter: &Filter) -> Bytes {
     let scope = filter.scope.as_ref();
     let (kind, data) = match (filter.view, event) {
-        (View::Orders, Event::Order(order)) => {
-            ("order", serde_json::to_string(&OrderView { returned: None, ..OrderView::seen_by(order, scope) }))
-        }
+        (View::Orders, Event::Order(order)) => ("order", serde_json::to_string(&OrderView::in_event(order, scope))),
         _ => {
             let shown = EventView::seen_by(event, scope, !filter.is_restricted);
             (shown.kind.as_str(), serde_json::to_string(&shown))

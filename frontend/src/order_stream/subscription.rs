@@ -9,13 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ClusterNumber,
     api::cluster_number::is_own,
-    feed::Event,
-    query::{AccountFilter, FindEvents, FindOrders},
+    query::{FindEvents, FindOrders},
 };
-use bazaar_service::server::fair::Share;
+use bazaar_server::http::fair::Share;
+use bazaar_shop::{feed::Event, filter::AccountFilter};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::{
@@ -161,7 +161,7 @@ impl Subscription {
                 return Some(chunk_of(
                     found.next.unwrap_or(newest),
                     cluster,
-                    found.orders.into_iter().map(Event::Order),
+                    found.orders.into_iter().map(|order| Event::Order(order.record)),
                     &self.filter,
                 ));
             }
@@ -170,7 +170,7 @@ impl Subscription {
             Ok(page) => Some(chunk_of(
                 page.items.last()?.number,
                 cluster,
-                page.items.into_iter().map(Event::Order),
+                page.items.into_iter().map(|order| Event::Order(order.record)),
                 &self.filter,
             )),
             Err(error) => {

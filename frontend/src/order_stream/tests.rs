@@ -1,6 +1,6 @@
 //! Tests of the ring buffer.
 
-use bazaar_domain::{
+use bazaar_shop::{
     Cents, IdempotencyKey, Order, Quantity, Side, StockName,
     feed::{Event, Progress},
 };
@@ -25,7 +25,6 @@ fn order(number: u64) -> Order {
         returns: None,
         restock: true,
         other_events: 0,
-        returned: 0,
     }
 }
 

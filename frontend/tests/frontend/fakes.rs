@@ -17,27 +17,28 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use bazaar_domain::{
-    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Operation, Order, Outcome, ReplicaId, Stock, StockName,
-    Timestamp, Trade,
+use bazaar_frontend::{Listeners, Options, run};
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind, ReplicaId,
     api::{Data, Health, Role, ServiceAddress, StockView},
     config::ClusterConfig,
-    feed::{Event, Progress},
     internal::{
         CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
         Submitted, ToReplica, headers,
     },
-    inventory::decide,
-    order::{Decision, StoredOutcome},
-    query::FoundEvents,
-    query::{Page, Query, QueryResult, TypedQuery},
+    query::{FoundEvents, Page, Query, QueryResult, ReadOrder, TypedQuery},
 };
-use bazaar_frontend::{Listeners, Options, run};
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, HttpLimits, RequestId,
     link::{Hello, LinkSender},
     process::{open_files, start::Replaced},
     security::tls::Identity,
+};
+use bazaar_shop::{
+    Cents, IdempotencyKey, Operation, Order, Outcome, Stock, StockName, Timestamp, Trade,
+    feed::{Event, Progress},
+    inventory::decide,
+    order::{Decision, StoredOutcome},
 };
 use bazaar_test_support::{openapi, wait::WAIT_MAX, wait_until};
 use parking_lot::{Mutex, MutexGuard};
@@ -162,7 +163,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         orders: Vec::new(),
         outcomes: BTreeMap::new(),
         log_index: 5,
-        cluster_version: bazaar_domain::version::NEWEST,
+        cluster_version: bazaar_shop::version::NEWEST,
         lease_millis,
         cacheable: true,
         catalog_is_current: true,
@@ -200,7 +201,7 @@ async fn start_frontend(options: Options, config: Arc<ClusterConfig>, shared: Ar
     let admin = address(&listeners.admin);
     let shutdown = CancellationToken::new();
     let frontend = tokio::spawn(run(options, listeners, Arc::clone(&config), shutdown.clone()));
-    let client = bazaar_service::security::tls::http_client().build().unwrap();
+    let client = bazaar_server::security::tls::http_client().build().unwrap();
     Bazaar { shared, public, internal, admin, client, shutdown, frontend, config }
 }
 
@@ -213,7 +214,7 @@ pub(crate) async fn bind() -> TcpListener {
 async fn serve(routes: Router) -> SocketAddr {
     let listener = bind().await;
     let address = listener.local_addr().unwrap();
-    tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     address
 }
 
@@ -229,7 +230,7 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
         is_open: true,
         counted_version: 1,
         held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
+        sellers: bazaar_shop::Sellers::Anyone,
         max_per_account: None,
     }
 }
@@ -559,7 +560,6 @@ impl World {
                     returns: None,
                     restock: true,
                     other_events: 0,
-                    returned: 0,
                 });
                 Outcome::Accepted { number: self.orders.len() as u64, stock_version: stock.version }
             }
@@ -571,7 +571,7 @@ impl World {
     }
 
     fn read(&self, query: &Query) -> QueryResult {
-        let mut orders = self.orders.iter().cloned();
+        let mut orders = self.orders.iter().map(|order| ReadOrder { record: order.clone(), returned: 0 });
         match query {
             // The fake has no index, baskets or accounts. The tests with real clusters cover them.
             Query::Find(query) => query.encode_output(&None),
@@ -584,7 +584,7 @@ impl World {
                 let next = page.items.last().map(|order| order.number).filter(|_| page.more);
                 let end = Progress { events: self.orders.len() as u64, orders: self.orders.len() as u64 };
                 query.encode_output(&FoundEvents {
-                    events: page.items.into_iter().map(Event::Order).collect(),
+                    events: page.items.into_iter().map(|order| Event::Order(order.record)).collect(),
                     previous_time: self
                         .orders
                         .iter()

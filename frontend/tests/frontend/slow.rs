@@ -48,6 +48,6 @@ async fn idle_connections_are_closed_after_the_configured_time() {
     let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
     closed.expect("the connection is not closed in time").unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    let default = Duration::from_millis(bazaar_domain::config::FrontendConfig::default().idle_timeout_ms);
+    let default = Duration::from_millis(bazaar_protocol::config::FrontendConfig::default().idle_timeout_ms);
     assert!(default > Duration::from_secs(60), "the default must be longer than the 60 s of most load balancers");
 }

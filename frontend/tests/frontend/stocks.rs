@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks};
-use bazaar_service::Caller;
+use bazaar_protocol::internal::{CatalogToFrontend, InvalidatedStocks};
+use bazaar_server::Caller;
 use tokio::sync::Notify;
 
 use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, bind, send, start};
@@ -153,7 +153,7 @@ async fn without_a_catalog_lookups_fail_as_catalog_unavailable() {
     // Nothing listens on port 9.
     let text = "[catalog]\nservice = \"127.0.0.1:9\"\n[[replica]]\nid = 1\nservice = \"127.0.0.1:10\"\n\
                 peers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
-    let config = Arc::new(bazaar_domain::config::ClusterConfig::parse(text).unwrap());
+    let config = Arc::new(bazaar_protocol::config::ClusterConfig::parse(text).unwrap());
     let listeners = bazaar_frontend::Listeners { public: bind().await, internal: bind().await, admin: bind().await };
     let public = listeners.public.local_addr().unwrap();
     tokio::spawn(bazaar_frontend::run(
@@ -239,7 +239,7 @@ async fn a_removed_stock_frees_its_place_in_the_cache() {
     cache(&bazaar, "GameStart").await;
     invalidate(&bazaar, "GameStart").await;
     let stock = bazaar.shared.world().stocks[&"GameStart".parse().unwrap()];
-    let prefetched = CatalogToFrontend::Prefetched(vec![bazaar_domain::Stock { is_removed: true, ..stock }]);
+    let prefetched = CatalogToFrontend::Prefetched(vec![bazaar_shop::Stock { is_removed: true, ..stock }]);
     bazaar.shared.world().link.as_ref().unwrap().0.send(&prefetched, None);
     bazaar.shared.world().log_index = 6;
     cache(&bazaar, "MenhirCo").await;

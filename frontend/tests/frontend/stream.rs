@@ -171,11 +171,11 @@ async fn a_number_after_the_last_order_resets_the_stream() {
 async fn orders_from_other_frontends_are_streamed() {
     let bazaar = bazaar_with("cache_size = 0").await;
     let mut follower = Follower::open(&bazaar, "").await;
-    let trade = bazaar_domain::Trade::new(
-        bazaar_domain::IdempotencyKey::new("elsewhere").unwrap(),
-        bazaar_domain::StockName::new("BoarCo").unwrap(),
-        bazaar_domain::Side::Sell,
-        bazaar_domain::Quantity::new(1).unwrap(),
+    let trade = bazaar_shop::Trade::new(
+        bazaar_shop::IdempotencyKey::new("elsewhere").unwrap(),
+        bazaar_shop::StockName::new("BoarCo").unwrap(),
+        bazaar_shop::Side::Sell,
+        bazaar_shop::Quantity::new(1).unwrap(),
     );
     bazaar.shared.world().execute(&[trade]);
     assert_eq!(follower.next().await.data["key"], "elsewhere");
@@ -320,7 +320,7 @@ async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_num
     let mut follower = Follower::open(&bazaar, "").await;
     trade(&bazaar, 2).await;
     assert_eq!(follower.numbers(2).await, [1, 2]);
-    bazaar.shared.world().orders[1].time = bazaar_domain::Timestamp::from_millis(12_345);
+    bazaar.shared.world().orders[1].time = bazaar_shop::Timestamp::from_millis(12_345);
     while !follower.block().await.starts_with("event: reset") {}
     assert_eq!(follower.numbers(2).await, [1, 2]);
 }

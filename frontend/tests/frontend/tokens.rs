@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
-use bazaar_service::security::auth::tokens::hash;
+use bazaar_server::security::auth::tokens::hash;
 use bazaar_test_support::openapi::Document;
 use serde_json::{Value, json};
 use tempfile::TempDir;

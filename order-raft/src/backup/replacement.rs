@@ -12,11 +12,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
-use bazaar_service::{Caller, backup::read_archive, offload};
+use bazaar_server::{Caller, backup::read_archive, offload};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};

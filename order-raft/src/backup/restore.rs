@@ -10,12 +10,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, Timestamp, config::ClusterConfig};
-use bazaar_service::{
+use bazaar_protocol::{ReplicaId, config::ClusterConfig};
+use bazaar_server::{
     backup::{Manifest, Restored, open_backup, read_archive},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
     telemetry::process::require_room,
 };
+use bazaar_shop::{Timestamp, apply::AppliedState};
 use futures::executor::block_on;
 
 use crate::{
@@ -30,7 +31,6 @@ use crate::{
     },
     snapshot_dir::SnapshotDir,
     state_machine::{
-        apply::AppliedState,
         snapshot::bootstrap_from,
         store::{Faults, LastApplied, StateDb},
     },

@@ -7,10 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bazaar_domain::{
-    Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, digest::Digest,
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::backup::{Archive, Manifest, NullSink, Restored, read_archive};
+use bazaar_shop::{
+    Cents, Command, Listing, ListingChange, Quantity, Side, Trade,
+    apply::{AppliedState, Applier},
+    digest::Digest,
 };
-use bazaar_service::backup::{Archive, Manifest, NullSink, Restored, read_archive};
 use openraft::RaftLogReader;
 
 use super::restore::restore;
@@ -24,7 +27,6 @@ use crate::{
     snapshot_dir::SnapshotDir,
     state_machine::{
         ReplicatedState,
-        apply::{AppliedState, Applier},
         store::{Faults, LastApplied, Row, StateDb},
     },
 };

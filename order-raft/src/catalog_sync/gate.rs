@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
-use bazaar_service::Clock;
+use bazaar_protocol::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
+use bazaar_server::Clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 

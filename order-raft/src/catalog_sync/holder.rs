@@ -2,14 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind, MonotonicTime,
     api::leases::HolderStatus,
     config::LeaseConfig,
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToReplica, ReplicaToCatalog},
 };
-use bazaar_service::{
+use bazaar_server::{
     Clock,
     link::{Link, LinkSender},
 };

@@ -6,7 +6,7 @@
 //! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
 //! Cache Consistency" (1989), section 2. `docs/internals/leases.md` lists our rules.
 
-use bazaar_domain::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
+use bazaar_protocol::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
 
 /// A lease that this leader has granted to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -148,7 +148,7 @@ pub fn read_may_be_answered(index: u64, released: u64) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use bazaar_domain::{MonotonicTime, config::LeaseConfig};
+    use bazaar_protocol::{MonotonicTime, config::LeaseConfig};
 
     use super::Release;
 

@@ -7,7 +7,8 @@
 //! That holds only within one log. If all replicas are set back to old disks, they use indexes and terms a second time. So
 //! a reply counts only if its checksum is that of this replica's stocks at the same index (R11).
 
-use bazaar_domain::{MonotonicTime, digest::StocksChecksum, internal::PublishReply};
+use bazaar_protocol::{MonotonicTime, internal::PublishReply};
+use bazaar_shop::digest::StocksChecksum;
 
 /// The input of [`Publisher::step`].
 #[derive(Debug)]

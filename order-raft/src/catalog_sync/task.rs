@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     MonotonicTime,
     internal::{CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
 };
-use bazaar_service::{
+use bazaar_server::{
     Clock, RequestContext, offload,
     telemetry::{request_log, traces::Span},
     ticks,

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members,
@@ -17,10 +17,11 @@ use bazaar_domain::{
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, VoteView},
 };
-use bazaar_service::{
-    ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls, offload, openapi,
+use bazaar_server::{
+    ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls,
+    http::probes::liveness_and_metrics,
+    offload, openapi,
     security::{audit::Requester, auth::tokens::Permission, tls::Identity},
-    server::probes::liveness_and_metrics,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking};
@@ -28,7 +29,6 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::outline::Outline;
-use crate::raft::fault::Fault;
 use crate::{
     catalog_sync::gate::Gate,
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
@@ -37,13 +37,13 @@ use crate::{
     raft::{
         data_dir::LOG_FOLDER,
         events::Events,
+        fault::Fault,
         log_store::{
             LogStore,
             view::{entry_view, log_view, position},
         },
     },
-    state_machine,
-    state_machine::invariants,
+    state_machine::{self, invariants},
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -123,7 +123,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
     let metrics = admin.node.raft_metrics();
     let status = admin.node.status();
     let totals = admin.state.totals();
-    let leads = status.role == bazaar_domain::api::Role::Leader;
+    let leads = status.role == bazaar_protocol::api::Role::Leader;
     let mut members = admin.node.members().members;
     if !leads {
         // A follower does not even know its own lag.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bazaar_domain::{ReplicaId, api::Role};
-use bazaar_service::telemetry::process::note_disk;
+use bazaar_protocol::{ReplicaId, api::Role};
+use bazaar_server::telemetry::process::note_disk;
 use parking_lot::Mutex;
 
 use crate::{http::admin::Admin, metrics::*, node::Node};

@@ -7,20 +7,21 @@ use axum::{
     response::Response,
     routing::get,
 };
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind,
     api::frontends::LinkState,
     internal::{CatalogHello, ClientHello, Protocol, Refusal, StatusReport, Submitted, ToReplica},
     limits::READS_ORDERS_MAX,
     query::{Query, QueryResult},
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Tls,
+    http::fair::{Client, Pool},
     link::{Hello, Link, LinkSender},
     process::open_files,
     security::tls::Identity,
-    server::fair::{Client, Pool},
 };
+use bazaar_shop::Operation;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;

@@ -7,7 +7,7 @@ mod links;
 mod outline;
 pub mod service;
 
-use bazaar_domain::ErrorKind;
+use bazaar_protocol::ErrorKind;
 
 /// The errors of requests that need a ready leader.
 const LEADER_ERRORS: [ErrorKind; 3] = [ErrorKind::NotLeader, ErrorKind::NoLeader, ErrorKind::NoQuorum];

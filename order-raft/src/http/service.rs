@@ -8,8 +8,8 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind,
     api::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         cluster_number::is_own, schemas::order_example, trade_result,
@@ -18,17 +18,18 @@ use bazaar_domain::{
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{OrderByNumber, OrdersAfter},
 };
-use bazaar_service::{
-    ApiFailure, JsonResponse, Payload, Query, RequestContext, Routes, Tls, openapi,
-    openapi::{KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
-    security::tls::Identity,
-    server::{
+use bazaar_server::{
+    ApiFailure, JsonResponse, Payload, Query, RequestContext, Routes, Tls,
+    http::{
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         middleware::may_have_client_key,
         probes::liveness,
     },
+    openapi::{self, KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
+    security::tls::Identity,
     telemetry::request_log,
 };
+use bazaar_shop::Operation;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use tokio_util::sync::CancellationToken;
 use utoipa::{IntoParams, ToSchema};

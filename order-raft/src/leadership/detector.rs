@@ -12,8 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::status::events::EventDetails;
-use bazaar_service::ticks;
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_server::ticks;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::api::frontends::{FrontendLink, LinkState};
+use bazaar_protocol::api::frontends::{FrontendLink, LinkState};
 use parking_lot::Mutex;
 
 /// Further frontends work, but are not listed.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind,
     api::{BootstrapPlan, BootstrapStep, BootstrapView},
     config::ClusterConfig,
@@ -114,7 +114,7 @@ fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap
     if identity.cluster_id.as_ref() != Some(&plan.cluster_id) {
         return None;
     }
-    let member = |member: &bazaar_domain::api::InitialMember| {
+    let member = |member: &bazaar_protocol::api::InitialMember| {
         let id = RaftId { replica: member.id, incarnation: member.incarnation };
         let peers = member.peers.clone();
         let service = member.service.clone();
@@ -126,7 +126,7 @@ fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap
 
 /// The members of a cluster that is started with `--bootstrap` or from a backup.
 pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member> {
-    let member = |replica: &bazaar_domain::config::ReplicaConfig| Member {
+    let member = |replica: &bazaar_protocol::config::ReplicaConfig| Member {
         peers: replica.peers.to_string(),
         service: replica.service.to_string(),
         admin: replica.admin.to_string(),
@@ -136,7 +136,7 @@ pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::api::InitialMember;
+    use bazaar_protocol::api::InitialMember;
 
     use super::*;
 

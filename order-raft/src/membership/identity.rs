@@ -3,17 +3,18 @@
 use std::{fs, path::Path, time::SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{
-    ReplicaId, Timestamp,
+use bazaar_protocol::{
+    ReplicaId,
     api::{BootstrapPlan, RESTORED_CLUSTER},
 };
-use bazaar_service::storage::data_dir::write_durably;
+use bazaar_server::storage::data_dir::write_durably;
+use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::raft::fault::Fault;
 use crate::raft::{
     data_dir::{IDENTITY_FILE, LOG_FOLDER},
+    fault::Fault,
     log_store::{LogStore, SYNC_MARK_FILE},
     types::RaftId,
 };

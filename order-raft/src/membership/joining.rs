@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind, ReplicaId,
     config::ClusterConfig,
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
 };
-use bazaar_service::{ApiFailure, CallError, Caller, JsonResponse};
+use bazaar_server::{ApiFailure, CallError, Caller, JsonResponse};
 use futures::{StreamExt, stream::FuturesUnordered};
 
 pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;

@@ -9,8 +9,8 @@ use std::{
 };
 
 use axum::extract::Request;
-use bazaar_domain::{ReplicaId, internal::ClientHello};
-use bazaar_service::{link::Hello, security::tls::Identity};
+use bazaar_protocol::{ReplicaId, internal::ClientHello};
+use bazaar_server::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
 /// A process that is refused calls again within a second. One that stays away for this long has stopped.

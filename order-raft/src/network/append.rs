@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::link::LinkSender;
+use bazaar_server::link::LinkSender;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::{
     EntryPayload,

@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::status::events::EventDetails;
-use bazaar_service::{
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_server::{
     link::{Dialer, LinkSender},
     security::tls::{Connector, Identity},
 };

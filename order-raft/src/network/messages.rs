@@ -2,13 +2,9 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{
-    Timestamp,
-    internal::{Protocol, ReplyTo},
-    version::ClusterVersion,
-};
-use bazaar_service::link::FRAME_BYTES_MAX;
-use bazaar_service::storage::disk::Room;
+use bazaar_protocol::internal::{Protocol, ReplyTo};
+use bazaar_server::{link::FRAME_BYTES_MAX, storage::disk::Room};
+use bazaar_shop::{Timestamp, version::ClusterVersion};
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,

@@ -1,4 +1,4 @@
-//! How replicas talk to each other. `bazaar_service::link` explains the transport; this is what travels over it.
+//! How replicas talk to each other. `bazaar_server::link` explains the transport; this is what travels over it.
 //!
 //! Each replica dials each other member twice, and keeps both links open whoever leads. It sends its calls over the links
 //! that it has dialed, and answers over those that it has accepted:

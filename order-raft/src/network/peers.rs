@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::config::{ClusterConfig, LeaseConfig};
-use bazaar_service::{CallError, Clock, link::LinkSender};
+use bazaar_protocol::config::{ClusterConfig, LeaseConfig};
+use bazaar_server::{CallError, Clock, link::LinkSender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{MonotonicTime, config::LeaseConfig};
+use bazaar_protocol::{MonotonicTime, config::LeaseConfig};
 
 /// All times include the margin for clock drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

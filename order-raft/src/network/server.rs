@@ -15,8 +15,8 @@ use axum::{
     response::Response,
     routing::get,
 };
-use bazaar_domain::{ErrorKind, Timestamp, internal::Protocol, version};
-use bazaar_service::{
+use bazaar_protocol::{ErrorKind, internal::Protocol};
+use bazaar_server::{
     ApiFailure, HttpLimits,
     link::{Hello, Link, LinkSender},
     security::tls::{Identity, Listener},
@@ -24,6 +24,7 @@ use bazaar_service::{
     storage::disk::Room,
     ticks,
 };
+use bazaar_shop::{Timestamp, version};
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
     EntryPayload, Raft, Snapshot,
@@ -43,10 +44,10 @@ use super::{
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
     votes::RecentAnswers,
 };
-use crate::raft::fault::Fault;
 use crate::{
     raft::{
         events::OnEvent,
+        fault::Fault,
         problems::Problems,
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },

@@ -10,8 +10,8 @@ use std::{
     },
 };
 
-use bazaar_domain::status::events::EventDetails;
-use bazaar_service::telemetry::process::require_room;
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_server::telemetry::process::require_room;
 use openraft::raft::SnapshotResponse;
 
 use super::{messages::SnapshotOffer, server::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     status::events::{EventDetails, Refusal},
 };

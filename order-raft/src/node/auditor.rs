@@ -9,19 +9,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::api::ReplicaProblem;
-use bazaar_service::{offload, ticks};
+use bazaar_protocol::api::ReplicaProblem;
+use bazaar_server::{offload, ticks};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
-use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics,
     network::messages::LinkKind,
-    raft::ports::ConfiguredPorts,
-    raft::types::{RaftId, StoredMembership},
-    state_machine::{Summary, audit, audit::STALL_MAX, store::FAMILIES},
+    raft::{
+        fault::{Fault, FaultKind},
+        ports::ConfiguredPorts,
+        types::{RaftId, StoredMembership},
+    },
+    state_machine::{
+        Summary,
+        audit::{self, STALL_MAX},
+        store::FAMILIES,
+    },
 };
 
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
@@ -174,7 +180,7 @@ impl Node {
         let own = self.id();
         let mut problems = Vec::new();
         let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
-        if bazaar_service::link::isolation::is_isolated() {
+        if bazaar_server::link::isolation::is_isolated() {
             add(own, format!("replica {own} is isolated from the other replicas"));
         }
         if self.is_damaged() {

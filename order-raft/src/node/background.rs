@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bazaar_domain::{Command, version};
-use bazaar_service::ticks;
+use bazaar_server::ticks;
+use bazaar_shop::{Command, version};
 use tokio_util::sync::CancellationToken;
 
 use super::Node;

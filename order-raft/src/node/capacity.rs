@@ -5,16 +5,16 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation,
-    internal::Submitted,
-    limits::{HOLDS_MAX, STOCKS_MAX},
-    order::Decision,
-};
-use bazaar_service::{
+use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
+use bazaar_server::{
     storage::disk::{Disk, Room},
     telemetry::warnings::{self, Topic},
     ticks,
+};
+use bazaar_shop::{
+    Operation,
+    limits::{HOLDS_MAX, STOCKS_MAX},
+    order::Decision,
 };
 use tokio::task::spawn_blocking;
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind,
     api::{Data, Role},
 };

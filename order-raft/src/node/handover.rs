@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
+use bazaar_protocol::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::status::events::EventDetails;
-use bazaar_service::ticks;
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_server::ticks;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 

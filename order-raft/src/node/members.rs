@@ -8,13 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
     api::{MemberChange, MemberView, Members},
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_service::{CallError, connection::connect};
+use bazaar_server::{CallError, connection::connect};
 use futures::future::join_all;
 use openraft::{
     ChangeMembers,

@@ -21,23 +21,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
     api::{Health, LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
     status::events::EventDetails,
-    version,
 };
-use bazaar_service::{Caller, RequestContext, link::isolation};
+use bazaar_server::{Caller, RequestContext, link::isolation};
+use bazaar_shop::{Operation, version};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot, watch};
+use tokio::sync::{
+    mpsc::{self, error::TrySendError},
+    oneshot, watch,
+};
 use tokio_util::sync::CancellationToken;
 
 use self::handover::Handover;
-use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     catalog_sync::{
         gate::{Gate, LeadershipLost},
@@ -56,6 +58,7 @@ use crate::{
     raft::{
         data_dir,
         events::{Events, describe},
+        fault::{Fault, FaultKind},
         log_store::LogStore,
         status::{self, ReplicaStatus},
         types::{RaftId, RaftMetrics, StoredMembership},
@@ -273,7 +276,7 @@ impl Node {
         operations
             .iter()
             .try_for_each(Operation::validate)
-            .map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
+            .map_err(|invalid| ApiError::from(invalid).with_outcome(CommitStatus::NotApplied))?;
         if self.lacks_space() {
             // In a box, or every trade would copy this large future around.
             return Box::pin(self.submit_without_space(operations)).await;
@@ -429,7 +432,7 @@ impl Node {
 
     fn warnings(&self) -> BTreeMap<String, Vec<String>> {
         let mut all = self.heard_warnings.lock().clone();
-        all.insert(format!("replica {}", self.id()), bazaar_service::telemetry::warnings::all());
+        all.insert(format!("replica {}", self.id()), bazaar_server::telemetry::warnings::all());
         all.retain(|_, warnings| !warnings.is_empty());
         all
     }

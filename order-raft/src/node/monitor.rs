@@ -7,11 +7,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bazaar_domain::{ReplicaId, Timestamp};
-use bazaar_service::{
+use bazaar_protocol::ReplicaId;
+use bazaar_server::{
     telemetry::warnings::{self, Topic},
     ticks,
 };
+use bazaar_shop::Timestamp;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 

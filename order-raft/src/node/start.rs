@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
-use bazaar_service::{Clock, Tls, link::isolation, storage::data_dir::CLUSTER_ID_FILE};
+use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
+use bazaar_server::{Clock, Tls, link::isolation, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{
@@ -22,8 +22,7 @@ use super::{Node, auditor, handover::Handover, maintenance, monitor, repair};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
-    membership::witnesses::Witnesses,
-    membership::{bootstrap, identity::Identity},
+    membership::{bootstrap, identity::Identity, witnesses::Witnesses},
     network::{PeerNetwork, PeerServerConfig, Peers, serve_peers},
     proposer,
     raft::{

@@ -5,7 +5,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use bazaar_domain::{ApiError, CommitStatus, ErrorKind, ReplicaId, Timestamp};
+use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, ReplicaId};
+use bazaar_shop::Timestamp;
 use parking_lot::Mutex;
 
 /// A replica prefers its own clock while it is this close to the median, because readings of the others are late by the

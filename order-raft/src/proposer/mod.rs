@@ -9,7 +9,8 @@ pub mod task;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bazaar_domain::{limits::BATCH_TRADES_MAX, order::Decision};
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use bazaar_shop::order::Decision;
 
 /// Most entries that are proposed but not applied yet.
 const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
@@ -181,7 +182,7 @@ impl Proposer {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::order::Decision;
+    use bazaar_shop::order::Decision;
 
     use super::{PENDING_ITEMS_MAX, PROPOSALS_IN_FLIGHT_MAX, Proposer, ProposerEffect, ProposerEvent};
 

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 
-use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, internal::Submitted};
-use bazaar_service::{RequestContext, telemetry::traces::Span};
+use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
+use bazaar_server::{RequestContext, telemetry::traces::Span};
+use bazaar_shop::{Command, Operation};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};

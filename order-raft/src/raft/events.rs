@@ -2,10 +2,8 @@
 
 use std::{
     collections::VecDeque,
-    fs,
-    fs::File,
-    io,
-    io::{BufRead, BufReader, Write},
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -14,11 +12,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{
     api::Role,
     status::events::{EventDetails, RaftEvent},
 };
-use bazaar_service::storage::data_dir::write_durably;
+use bazaar_server::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 
 use crate::raft::status::ReplicaStatus;

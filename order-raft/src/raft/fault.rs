@@ -4,7 +4,7 @@
 
 use std::{fmt, io};
 
-use bazaar_domain::codec::DecodeError;
+use bazaar_shop::{apply::StoreError, codec::DecodeError};
 use rocksdb::ErrorKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +76,12 @@ impl fmt::Display for Fault {
             FaultKind::Io => f.write_str("; check the disk and start the replica again"),
             FaultKind::Damaged | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
         }
+    }
+}
+
+impl StoreError for Fault {
+    fn damaged(message: String) -> Self {
+        Self::damaged(message)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
-use bazaar_domain::{Address, config::ClusterConfig};
+use bazaar_protocol::{Address, config::ClusterConfig};
 
 use super::types::{Member, RaftId};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, ReplicaId,
     api::{Role, ServiceAddress},
 };
@@ -106,7 +106,7 @@ pub(crate) fn voters(members: &StoredMembership, ports: &ConfiguredPorts) -> Vec
 mod tests {
     use std::time::{Duration, Instant};
 
-    use bazaar_domain::{ErrorKind, api::Role};
+    use bazaar_protocol::{ErrorKind, api::Role};
 
     use super::ReplicaStatus;
 

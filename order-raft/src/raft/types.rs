@@ -2,8 +2,9 @@
 
 use std::{fmt, sync::Arc};
 
-use bazaar_domain::{Command, ReplicaId, codec, order::Decision, version};
-use bazaar_service::RequestContext;
+use bazaar_protocol::ReplicaId;
+use bazaar_server::RequestContext;
+use bazaar_shop::{Command, codec, order::Decision, version};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -140,7 +141,7 @@ pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::Operation;
+    use bazaar_shop::Operation;
 
     use super::*;
 

@@ -9,17 +9,16 @@ use axum::{
     extract::{Request, State},
     routing::{get, post},
 };
-use bazaar_domain::{
+use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
     api::{BootstrapStep, BootstrapView, Data, Health, Role},
     internal::{CatalogHello, ClientHello, JoinReply, JoinRequest, Protocol},
 };
-use bazaar_service::{
+use bazaar_server::{
     ApiFailure, Auth, HttpLimits, Json, JsonResponse, Tls,
-    security::audit::Requester,
-    security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
+    http::probes::liveness_and_metrics,
+    security::{audit::Requester, auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
-    server::probes::liveness_and_metrics,
 };
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -28,8 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     membership::{
-        bootstrap,
-        bootstrap::Action,
+        bootstrap::{self, Action},
         identity::Identity,
         joining::{BOOTSTRAP_BODY_BYTES_MAX, join_reply},
         witnesses::Witnesses,
@@ -123,7 +121,7 @@ async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
 /// The health of a replica that does not run Raft.
 pub(crate) fn empty_health(id: ReplicaId) -> Health {
     let mut health = Health::new(id, Role::Joining);
-    let warnings = bazaar_service::telemetry::warnings::all();
+    let warnings = bazaar_server::telemetry::warnings::all();
     if !warnings.is_empty() {
         health.warnings.insert(format!("replica {id}"), warnings);
     }

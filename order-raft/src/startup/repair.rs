@@ -25,17 +25,18 @@ use axum::{
     Router,
     routing::{any, get},
 };
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind, ReplicaId,
     api::{Data, Health, ReplicaProblem},
     config::ClusterConfig,
     internal::{RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_service::{
-    ApiFailure, JsonResponse, Tls, offload,
+use bazaar_server::{
+    ApiFailure, JsonResponse, Tls,
+    http::probes::liveness_and_metrics,
+    offload,
     process::start::{exit_now, restart_now},
-    server::probes::liveness_and_metrics,
     storage::data_dir::DataDir,
     telemetry::process::free_bytes,
 };

@@ -6,26 +6,29 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_domain::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
-use bazaar_service::{
+use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
+use bazaar_server::{
     Auth, HttpLimits, Tls,
     security::tls::Identity as ProcessIdentity,
     serve,
     storage::data_dir::DataDir,
-    telemetry::{metrics, metrics::DATA},
+    telemetry::metrics::{self, DATA},
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::fault::Fault;
 use crate::{
     backup::replacement,
-    http::{admin, admin::Admin, service},
+    http::{
+        admin::{self, Admin},
+        service,
+    },
     membership::identity::Identity,
     metrics::METRICS,
     node::start::{Started, Stores, start},
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, has_lost_marker, recorded_fault},
+        fault::Fault,
         log_store::{LogOwner, LogStore},
         types::RaftId,
     },

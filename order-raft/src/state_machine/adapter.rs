@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bazaar_service::telemetry::traces::Span;
+use bazaar_server::telemetry::traces::Span;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
@@ -16,10 +16,12 @@ use openraft::{
 };
 
 use super::ReplicatedState;
-use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics::APPLY_SECONDS,
-    raft::types::{Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    raft::{
+        fault::{Fault, FaultKind},
+        types::{Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    },
     snapshot_dir::SnapshotDir,
 };
 

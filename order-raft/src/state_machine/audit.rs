@@ -7,12 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::storage::disk::Room;
+use bazaar_server::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::raft::fault::Fault;
 use crate::{
-    raft::{data_dir::Part, problems::Problems, types::RaftId},
+    raft::{data_dir::Part, fault::Fault, problems::Problems, types::RaftId},
     state_machine::{ReplicatedState, Summary, index_of, store::StateDb},
 };
 

@@ -2,18 +2,21 @@
 
 use std::iter;
 
-use bazaar_domain::{
+use bazaar_protocol::query::{FindEvents, FoundEvents};
+use bazaar_shop::{
     Timestamp,
+    apply::{
+        Store,
+        rows::{self, EVENT, TIME_PEAK},
+    },
     feed::{Event, OtherEvent, Progress},
+    filter::AccountFilter,
     limits::BASKET_LINES_MAX,
-    query::{AccountFilter, FindEvents, FoundEvents},
 };
 use rocksdb::{Direction, IteratorMode};
 
 use super::{
-    apply::Store,
     index::{self, Index, Listed, SEARCHED_ORDERS_MAX},
-    rows::{self, EVENT, TIME_PEAK},
     store::StateDb,
 };
 use crate::raft::fault::Fault;

@@ -6,21 +6,19 @@
 
 use std::{collections::HashMap, ops::Range};
 
-use bazaar_domain::{
-    AccountId, Order, StockName, codec,
+use bazaar_protocol::query::FindOrders;
+use bazaar_shop::{
+    AccountId, Order, StockName,
+    apply::{Store, rows::INDEX, sorted},
+    codec,
     feed::{Event, Progress},
-    query::{AccountFilter, FindOrders, FoundOrders},
+    filter::AccountFilter,
 };
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
-use super::{
-    apply::{Store, sorted},
-    feed,
-    rows::INDEX,
-    store::StateDb,
-};
+use super::{feed, store::StateDb};
 use crate::raft::fault::Fault;
 
 /// The row that says how far the feed is indexed.
@@ -124,13 +122,14 @@ impl Index {
     }
 
     /// Searches the orders up to `end`, which is the end of the feed at `log_index`. `None` if the index is far behind.
+    ///
+    /// Returns the orders, and the cursor of the next page if there is one.
     pub(super) fn find(
         &self,
         db: &StateDb,
         query: &FindOrders,
         end: Progress,
-        log_index: u64,
-    ) -> Result<Option<FoundOrders>, Fault> {
+    ) -> Result<Option<(Vec<Order>, Option<u64>)>, Fault> {
         let range = query.after.saturating_add(1)..query.before.min(end.orders + 1);
         let prefix = prefix_of(Listed::Orders, &query.account, query.name);
         let mut numbers: Numbers<'_> = match prefix {
@@ -153,7 +152,7 @@ impl Index {
             }
         }
         let next = numbers.next().transpose()?.and(last);
-        Ok(Some(FoundOrders { orders, next, log_index }))
+        Ok(Some((orders, next)))
     }
 }
 

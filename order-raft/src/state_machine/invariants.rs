@@ -9,20 +9,20 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-use bazaar_domain::{
+use bazaar_protocol::api::admin::Finding;
+use bazaar_shop::{
     Order, Side, StockName,
-    api::admin::Finding,
+    apply::{
+        holds::Hold,
+        rows::{self, BASKET, HOLD, POSITION, RETURNED},
+    },
     basket::{Basket, BasketState, PricedLine},
     codec::{self, DecodeError},
     inventory::{AccountPosition, Stock},
 };
 use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
 
-use super::{
-    holds::Hold,
-    rows::{self, BASKET, HOLD, POSITION, RETURNED},
-    store::{ORDERS, ROWS, STOCKS, StateDb},
-};
+use super::store::{ORDERS, ROWS, STOCKS, StateDb};
 use crate::raft::fault::Fault;
 
 const BASKETS: &str = "baskets are whole and consecutive";
@@ -113,8 +113,8 @@ impl Pass<'_> {
     /// Calls `add` with what each row contributes to the stored and to the implied value of a subject. Returns the number
     /// of rows for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
-        self.scan(ORDERS, &[], bazaar_domain::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
-        self.scan(STOCKS, &[], bazaar_domain::codec::decode, |_, stock: Stock| {
+        self.scan(ORDERS, &[], bazaar_shop::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
+        self.scan(STOCKS, &[], bazaar_shop::codec::decode, |_, stock: Stock| {
             add(Subject::Held(stock.name), stock.held.into(), 0);
             Ok(())
         })?;

@@ -1,17 +1,13 @@
 //! The replicated state. In a running replica, only openraft's adapter ([`adapter::StateMachine`]) writes it.
 
 pub mod adapter;
-pub mod apply;
 pub mod audit;
-mod baskets;
 mod feed;
-pub mod holds;
 mod index;
 pub mod invariants;
 mod options;
 mod reads;
 pub mod recent;
-pub mod rows;
 pub mod salvage;
 pub mod snapshot;
 pub mod store;
@@ -21,11 +17,15 @@ mod tests;
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
-use bazaar_domain::{
-    Operation, Timestamp, digest::StocksChecksum, internal::InventorySnapshot, order::Decision, version,
-    version::ClusterVersion,
+use bazaar_protocol::internal::InventorySnapshot;
+use bazaar_server::process::supervise::AbortOnPanic;
+use bazaar_shop::{
+    Operation, Timestamp,
+    apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals, decide_without_log, rows},
+    digest::StocksChecksum,
+    order::Decision,
+    version::{self, ClusterVersion},
 };
-use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -37,13 +37,10 @@ use self::{
     snapshot::{Generations, TemporaryCheckpoint},
     store::{Faults, LastApplied, StateDb},
 };
-use crate::raft::fault::{Fault, FaultKind};
-use crate::{
-    raft::{
-        problems::Problems,
-        types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
-    },
-    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals},
+use crate::raft::{
+    fault::{Fault, FaultKind},
+    problems::Problems,
+    types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
 };
 
 /// How often to check whether a replaced database is still in use.
@@ -284,7 +281,7 @@ impl ReplicatedState {
                     Some(lines) if lines > request.lines_max() => Some(Decision::RetryWithLineCount { lines }),
                     _ => {
                         let basket = db.row(&rows::numbered(rows::BASKET, request.id))?;
-                        baskets::decide_without_log(&self.inner().state, request, basket)
+                        decide_without_log(&self.inner().state, request, basket)
                     }
                 },
                 (None, _) => Some(Decision::NoSpace),
@@ -424,7 +421,7 @@ impl Drop for ReplicatedState {
 
 /// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
 pub fn apply_entry(
-    applier: &mut Applier<'_, impl Store>,
+    applier: &mut Applier<'_, impl Store<Error = Fault>>,
     position: &mut LastApplied,
     entry: &Entry,
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), Fault> {
@@ -449,7 +446,7 @@ pub fn apply_entry(
                 Some(RecentEntry {
                     index,
                     changed,
-                    checksum: applier.state.checksum,
+                    checksum: applier.state().checksum,
                     context: command.context.clone(),
                 }),
             ))

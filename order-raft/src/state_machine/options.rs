@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bazaar_service::process::open_files;
+use bazaar_server::process::open_files;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, Options};
 
 use super::store::{META, ORDERS, OUTCOMES, ROWS, STOCKS};

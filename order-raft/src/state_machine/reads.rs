@@ -2,17 +2,19 @@
 
 use std::ops::Bound;
 
-use bazaar_domain::{
+use bazaar_protocol::query::{FoundOrders, Page, PositionsOf, Query, QueryResult, ReadOrder, TypedQuery};
+use bazaar_shop::{
     Order, Outcome, Side, Stock, StockName,
+    apply::{Store, rows},
     basket::Basket,
     feed::Progress,
+    filter::OpenHolds,
     inventory::AccountPosition,
     limits::BASKET_LINES_MAX,
-    query::{OpenHolds, Page, PositionsOf, Query, QueryResult, TypedQuery},
 };
 use rocksdb::{Direction, IteratorMode};
 
-use super::{ReplicatedState, apply::Store, feed, index_of, recent::RecentRange, rows, store::ROWS};
+use super::{ReplicatedState, feed, index_of, recent::RecentRange, store::ROWS};
 use crate::raft::fault::Fault;
 
 /// A query for changed stocks ends with the entry that reaches this number of changes.
@@ -26,33 +28,32 @@ impl ReplicatedState {
         let (log_index, end) = self.progress();
         match query {
             Query::Order(query) => {
-                let mut order = self.flush_db()?.order(query.0)?;
-                let shown = self.add_returns(order.as_mut_slice())?;
-                Ok((query.encode_output(&order), shown))
+                let (orders, shown) = self.with_returns(self.flush_db()?.order(query.0)?)?;
+                Ok((query.encode_output(&orders.into_iter().next()), shown))
             }
             Query::Newest(query) => {
-                let mut order = self.flush_db()?.order(end.orders)?;
-                let shown = self.add_returns(order.as_mut_slice())?;
-                Ok((query.encode_output(&order), shown))
+                let (orders, shown) = self.with_returns(self.flush_db()?.order(end.orders)?)?;
+                Ok((query.encode_output(&orders.into_iter().next()), shown))
             }
             Query::Outcome(query) => {
                 let db = self.flush_db()?;
                 let Some(stored) = db.outcome(&query.0.normalized())? else {
                     return Ok((query.encode_output(&None), 0));
                 };
-                let mut order = match stored.outcome {
+                let order = match stored.outcome {
                     Outcome::Accepted { number, .. } | Outcome::Returned { first: number, .. } => db.order(number)?,
                     _ => None,
                 };
-                let shown = self.add_returns(order.as_mut_slice())?.max(stored.log_index);
-                Ok((query.encode_output(&Some((stored, order))), shown))
+                let (orders, shown) = self.with_returns(order)?;
+                let shown = shown.max(stored.log_index);
+                Ok((query.encode_output(&Some((stored, orders.into_iter().next()))), shown))
             }
             Query::Orders(query) => {
                 let mut orders = self.flush_db()?.orders_after(query.after, query.limit.saturating_add(1))?;
                 // Apply goes on during this read. The page must not have more orders than its log index says.
                 orders.retain(|order| order.log_index <= log_index);
-                let shown = self.add_returns(&mut orders)?.max(log_index);
-                Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), shown))
+                let (orders, shown) = self.with_returns(orders)?;
+                Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), shown.max(log_index)))
             }
             Query::Events(query) => {
                 let found = feed::find(&*self.flush_db()?, &self.index, query, end)?;
@@ -74,9 +75,11 @@ impl ReplicatedState {
                 Ok((query.encode_output(&page), page.log_index))
             }
             Query::Find(query) => {
-                let mut found = self.index.find(&*self.flush_db()?, query, end, log_index)?;
-                let shown = self.add_returns(found.as_mut().map_or(&mut [], |found| &mut found.orders))?.max(log_index);
-                Ok((query.encode_output(&found), shown))
+                let Some((orders, next)) = self.index.find(&*self.flush_db()?, query, end)? else {
+                    return Ok((query.encode_output(&None), log_index));
+                };
+                let (orders, shown) = self.with_returns(orders)?;
+                Ok((query.encode_output(&Some(FoundOrders { orders, next, log_index })), shown.max(log_index)))
             }
             Query::Basket(query) => {
                 let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
@@ -98,14 +101,21 @@ impl ReplicatedState {
         (index_of(inner.position.last_applied), inner.state.progress())
     }
 
-    /// Fills in [`Order::returned`]. Returns a log index that covers the orders as they are then.
-    fn add_returns(&self, orders: &mut [Order]) -> Result<u64, Fault> {
+    /// Adds to each order how much of it has been returned. Also returns a log index that covers these results.
+    fn with_returns(&self, records: impl IntoIterator<Item = Order>) -> Result<(Vec<ReadOrder>, u64), Fault> {
         let db = self.current_db();
-        for order in orders.iter_mut().filter(|order| order.side == Side::Buy) {
-            order.returned = db.row(&rows::numbered(rows::RETURNED, order.number))?.unwrap_or(0);
+        let mut orders = Vec::new();
+        for record in records {
+            let returned = match record.side {
+                Side::Buy => db.row(&rows::numbered(rows::RETURNED, record.number))?.unwrap_or(0),
+                Side::Sell => 0,
+            };
+            orders.push(ReadOrder { record, returned });
         }
+        // The entry of a return is not recorded, so only the newest index is sure to cover it.
         let shown = orders.iter().map(|order| if order.returned > 0 { self.progress().0 } else { order.log_index });
-        Ok(shown.max().unwrap_or(0))
+        let shown = shown.max().unwrap_or(0);
+        Ok((orders, shown))
     }
 
     fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {

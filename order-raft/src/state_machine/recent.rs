@@ -3,8 +3,8 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::{StockChange, digest::StocksChecksum};
-use bazaar_service::RequestContext;
+use bazaar_server::RequestContext;
+use bazaar_shop::{StockChange, digest::StocksChecksum};
 
 /// In all kept entries together.
 const RECENT_CHANGES_MAX: usize = 131_072;
@@ -104,7 +104,7 @@ impl RecentChanges {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, Stock};
+    use bazaar_shop::{Cents, Stock};
 
     use super::*;
 
@@ -122,7 +122,7 @@ mod tests {
             is_open: true,
             counted_version: 1,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
         };
         StockChange { previous_version: Some(previous_version), stock }

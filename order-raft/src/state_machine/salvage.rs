@@ -5,12 +5,11 @@
 //! entry can stand in for them. The index is left out: the replicas derive it again.
 
 use anyhow::{Result, ensure};
-use bazaar_domain::{codec, order::StoredOutcome};
+use bazaar_shop::{apply::rows::INDEX, codec, order::StoredOutcome};
 use rocksdb::{ReadOptions, WriteBatch};
 
 use super::{
     index_of,
-    rows::INDEX,
     store::{FAMILIES, ORDERS, OUTCOMES, ROWS, STEP_BYTES, StateDb},
 };
 use crate::raft::fault::Fault;

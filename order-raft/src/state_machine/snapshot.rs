@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_service::storage::data_dir::write_durably;
+use bazaar_server::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -11,15 +11,16 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_domain::{
-    IdempotencyKey, Order, Stock, codec,
-    codec::DecodeError,
+use bazaar_server::telemetry::process::require_room;
+use bazaar_shop::{
+    IdempotencyKey, Order, Stock,
+    apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, Totals, rows, sorted},
+    codec::{self, DecodeError},
     digest::{Digest, StocksChecksum},
     order::StoredOutcome,
     values::KeyHash,
     version::NEWEST,
 };
-use bazaar_service::telemetry::process::require_room;
 use rocksdb::{
     ColumnFamily, DB, Direction, FlushOptions, IteratorMode, ReadOptions, Snapshot, WriteBatch,
     checkpoint::Checkpoint,
@@ -28,14 +29,12 @@ use rocksdb::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
-use crate::raft::fault::{Fault, FaultKind};
 use crate::{
-    raft::types::{LogId, StoredMembership},
-    state_machine::{
-        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, Totals, sorted},
-        options::{open_to_read, open_writable},
-        rows,
+    raft::{
+        fault::{Fault, FaultKind},
+        types::{LogId, StoredMembership},
     },
+    state_machine::options::{open_to_read, open_writable},
 };
 
 /// Big-endian order number -> [`Order`].
@@ -475,6 +474,8 @@ impl StateDb {
 }
 
 impl Store for StateDb {
+    type Error = Fault;
+
     fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         // A lookup of many keys takes long to set up.
         if let [key] = keys {

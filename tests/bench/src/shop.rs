@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::api::Data;
+use bazaar_protocol::api::Data;
 use rand::random_range;
 use serde::Deserialize;
 use tokio::time::{sleep, sleep_until};

@@ -1,11 +1,12 @@
 //! Baskets, holds, returns and accounts over HTTP.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{
-    api::{Data, KeyOutcome},
-    limits::{BASKET_LINES_MAX, BATCH_TRADES_MAX},
-};
 use bazaar_harness::{Cluster, Name, cluster::LISTED_QUANTITY, openapi, wait_until};
+use bazaar_protocol::{
+    api::{Data, KeyOutcome},
+    limits::BATCH_TRADES_MAX,
+};
+use bazaar_shop::limits::BASKET_LINES_MAX;
 use reqwest::{RequestBuilder, header::HeaderMap};
 use serde_json::{Value, json};
 

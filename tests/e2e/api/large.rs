@@ -3,8 +3,8 @@
 use std::{fmt::Write as _, fs};
 
 use anyhow::{Result, ensure};
-use bazaar_domain::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use bazaar_harness::{Cluster, Name};
+use bazaar_shop::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use futures::future::try_join_all;
 use serde_json::json;
 

@@ -7,17 +7,18 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::Timestamp;
 use bazaar_harness::{
     Cluster, Name, cluster::REPLICAS, command::run, process::binary, tokens::tokens_file, wait_until,
 };
 use bazaar_order_raft::state_machine::{
-    apply::Changes,
-    rows,
     snapshot::current_generation,
     store::{Faults, StateDb},
 };
-use bazaar_service::security::auth::tokens::hash;
+use bazaar_server::security::auth::tokens::hash;
+use bazaar_shop::{
+    Timestamp,
+    apply::{Changes, rows},
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,7 +3,6 @@
 use std::{fs, net::TcpListener, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::config::ClusterConfig;
 use bazaar_harness::{
     Cluster, Name,
     checkout::Checkout,
@@ -12,6 +11,7 @@ use bazaar_harness::{
     process::binary,
     wait_until,
 };
+use bazaar_protocol::config::ClusterConfig;
 
 use super::local_cluster::Local;
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, fs};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::config::ClusterConfig;
 use bazaar_harness::project;
+use bazaar_protocol::config::ClusterConfig;
 
 use super::compose::Compose;
 

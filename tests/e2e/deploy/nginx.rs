@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, wait_until};
-use bazaar_service::security::tls::Connector;
+use bazaar_server::security::tls::Connector;
 use serde_json::{Value, json};
 
 use super::{adapt, block};

@@ -3,13 +3,13 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{Cents, status::events::EventDetails};
 use bazaar_harness::{Cluster, Name, faults::disk::copy_folder};
 use bazaar_order_raft::state_machine::{
-    apply::Changes,
     snapshot::current_generation,
     store::{Faults, StateDb},
 };
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_shop::{Cents, apply::Changes};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, trade};
 

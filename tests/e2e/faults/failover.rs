@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::status::events::EventDetails;
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait::WAIT_MAX, wait_until};
+use bazaar_protocol::status::events::EventDetails;
 use tokio::{net::TcpListener, time::timeout};
 
 async fn term(cluster: &Cluster, id: u64) -> Result<u64> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::api::leases::FrontendStatus;
 use bazaar_harness::{Cluster, Name, process::Process, wait_until};
+use bazaar_protocol::api::leases::FrontendStatus;
 
 const SECOND: Name = Name::Frontend(2);
 

@@ -1,8 +1,8 @@
 //! One of three replicas, and a leader that was suspended.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::status::events::EventDetails;
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait_until};
+use bazaar_protocol::status::events::EventDetails;
 
 #[tokio::test]
 async fn without_a_quorum_trades_are_rejected_and_stale_lookups_succeed() -> Result<()> {

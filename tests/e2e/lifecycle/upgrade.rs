@@ -54,7 +54,7 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
         ensure!(status == 200, "{name} is upgraded, and a limited trade fails: {status} {answer}");
     }
     wait_until("the cluster has the newest version", || async {
-        cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_domain::version::NEWEST)
+        cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_shop::version::NEWEST)
     })
     .await?;
     let with_account = json!({"name": "S1", "type": "buy", "quantity": 1, "account": "ann"});

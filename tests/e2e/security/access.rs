@@ -11,13 +11,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::ErrorKind;
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, process::binary, project, tokens::tokens_file, wait::WAIT_MAX};
 use bazaar_order_raft::{
     network::messages::{LinkKind, PeerHello},
     raft::types::RaftId,
 };
-use bazaar_service::{
+use bazaar_protocol::ErrorKind;
+use bazaar_server::{
     CallError,
     link::Dialer,
     security::tls::{Connector, Identity, Stream},
@@ -292,11 +292,11 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     add_paths(&project().join(source).join("src"), &Regex::new(r#""(/[\w/.{}*-]*)""#)?, &mut paths)?;
     // Shared code also mentions paths of other programs, which a route with a parameter would answer.
     add_paths(
-        &project().join("common/service/src"),
+        &project().join("common/server/src"),
         &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,
         &mut paths,
     )?;
-    add_paths(&project().join("common/domain/src"), &Regex::new(r#"PATH: &str = "([^"]*)""#)?, &mut paths)?;
+    add_paths(&project().join("common/protocol/src"), &Regex::new(r#"PATH: &str = "([^"]*)""#)?, &mut paths)?;
     let mut routes = BTreeSet::new();
     for path in paths {
         let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;

@@ -3,16 +3,17 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{
-    ErrorKind, Listing, ListingChange, Operation, Quantity, Side, Trade,
+use bazaar_harness::{Cluster, Name, process::binary, tokens::tokens_file, workload::Workload};
+use bazaar_protocol::{
+    ErrorKind,
     internal::{ClientHello, ToReplica},
 };
-use bazaar_harness::{Cluster, Name, process::binary, tokens::tokens_file, workload::Workload};
-use bazaar_service::{
+use bazaar_server::{
     CallError,
     link::Dialer,
     security::tls::{Connector, Identity},
 };
+use bazaar_shop::{Listing, ListingChange, Operation, Quantity, Side, Trade};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -88,7 +89,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
     ensure!(link.status() == 403, "{}", link.status());
     // Clients need no certificate, but must know the authority.
-    let without = bazaar_service::security::tls::http_client().build()?;
+    let without = bazaar_server::security::tls::http_client().build()?;
     ensure!(
         without.get(format!("{}/stocks/S1", cluster.url())).send().await.is_err(),
         "a client accepted a certificate from an unknown authority"
@@ -172,7 +173,7 @@ async fn the_catalog_cannot_trade_and_no_process_can_pose_as_another() -> Result
             foreign.into_iter().flat_map(|foreign| [vec![foreign.clone()], vec![own.clone(), foreign.clone()]])
         {
             let result = link.call(|caller| ToReplica::Submit(operations, caller), None).await?;
-            let error = bazaar_domain::ApiError::from(result.err().context("the operation was accepted")?);
+            let error = bazaar_protocol::ApiError::from(result.err().context("the operation was accepted")?);
             ensure!(error.kind == ErrorKind::Forbidden, "{sender}: {error}");
         }
         let other = if sender == Identity::Frontend { Identity::Catalog } else { Identity::Frontend };

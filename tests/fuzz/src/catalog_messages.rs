@@ -6,11 +6,12 @@ use bazaar_catalog::{
     ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, StockUpdate},
     store::CopyOrigin,
 };
-use bazaar_domain::{
-    MonotonicTime, Stock, StockChange, codec,
+use bazaar_protocol::{
+    MonotonicTime,
     config::LeaseConfig,
     internal::{InventorySnapshot, PublishBatch},
 };
+use bazaar_shop::{Stock, StockChange, codec};
 
 use crate::{round_trip, selected, stock, with_selector};
 

@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bazaar_domain::api::{BootstrapPlan, InitialMember};
 use bazaar_order_raft::{
     membership::identity::Identity,
     raft::{
@@ -15,7 +14,8 @@ use bazaar_order_raft::{
     },
     state_machine::snapshot::Generations,
 };
-use bazaar_service::storage::data_dir::DataDir;
+use bazaar_protocol::api::{BootstrapPlan, InitialMember};
+use bazaar_server::storage::data_dir::DataDir;
 use tempfile::TempDir;
 
 use super::{member, selected, with_selector};

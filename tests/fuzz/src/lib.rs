@@ -12,8 +12,8 @@ mod tests;
 
 use std::fmt::Debug;
 
-use bazaar_domain::codec;
 use bazaar_order_raft::raft::types::LogCommand;
+use bazaar_shop::codec;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use samples::{entries, log_id, member, members, stock, with_selector};
@@ -82,7 +82,7 @@ fn checked_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], compare: im
 /// Whether a log entry's command can be decoded. If so, it survives another round.
 pub(crate) fn is_readable(command: &LogCommand) -> bool {
     let Ok(mut decoded) = command.decode() else { return false };
-    decoded.version = bazaar_domain::version::NEWEST;
+    decoded.version = bazaar_shop::version::NEWEST;
     let again = LogCommand::encode(&decoded).decode();
     assert_eq!(again.expect("what was encoded can be decoded"), decoded);
     true

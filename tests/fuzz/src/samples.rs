@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{
+use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
+use bazaar_shop::{
     AccountId, Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Quantity, Reference, Sellers, Side,
     Stock, StockName, Timestamp, Trade,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
 };
-use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 use openraft::{EntryPayload, Membership};
 
 pub(crate) fn name(text: &str) -> StockName {
@@ -81,7 +81,7 @@ fn shop_operations() -> Vec<Operation> {
         Operation::OnBasket(BasketRequest {
             key: key("confirm"),
             id: 1,
-            action: BasketAction::Confirm { total: Some(bazaar_domain::values::Total(1)) },
+            action: BasketAction::Confirm { total: Some(bazaar_shop::values::Total(1)) },
             actor,
             lines: None,
         }),

@@ -20,7 +20,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 
 pub use bazaar_test_support::{openapi, wait, wait_until};
 pub use cluster::{Cluster, Name};

@@ -1,6 +1,6 @@
 //! Limits of a search.
 
-use bazaar_domain::config::LeaseConfig;
+use bazaar_protocol::config::LeaseConfig;
 
 /// The bounds of a search, which covers every order of events within them.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use bazaar_catalog::ledger::CacheId;
-use bazaar_domain::{MonotonicTime, StockName, internal::CatalogToFrontend};
+use bazaar_protocol::{MonotonicTime, internal::CatalogToFrontend};
+use bazaar_shop::StockName;
 
 #[derive(Debug, Clone, Hash)]
 pub struct Link {

@@ -1,10 +1,8 @@
 //! An abstract Raft log with committed entries only.
 
 use bazaar_catalog::ledger::InventoryCopy;
-use bazaar_domain::{
-    Cents, Stock, StockChange, StockName,
-    internal::{InventorySnapshot, PublishBatch},
-};
+use bazaar_protocol::internal::{InventorySnapshot, PublishBatch};
+use bazaar_shop::{Cents, Stock, StockChange, StockName};
 
 /// At the start, everything up to this index is applied and exposed.
 pub const FIRST_INDEX: u64 = 1;
@@ -98,7 +96,7 @@ impl Log {
             is_open: true,
             counted_version: 1,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
         }
     }

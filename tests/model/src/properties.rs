@@ -6,8 +6,8 @@
 use std::{any::Any, fmt};
 
 use bazaar_catalog::ledger::Serving;
-use bazaar_domain::MonotonicTime;
 use bazaar_frontend::lookup::cache::Lookup;
+use bazaar_protocol::MonotonicTime;
 
 use crate::{
     goals::{Goal, Goals},

@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{MonotonicTime, api::Role, config::LeaseConfig, internal::LeaseGrant};
 use bazaar_order_raft::{
     catalog_sync::lease::{Release, read_may_be_answered},
     network::Promises,
     raft::status::ReplicaStatus,
 };
+use bazaar_protocol::{MonotonicTime, api::Role, config::LeaseConfig, internal::LeaseGrant};
 
 use crate::{bounds::Bounds, log::FIRST_INDEX, state::START_MILLIS};
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
-use bazaar_domain::{MonotonicTime, internal::LeaseGrant};
 use bazaar_frontend::lookup::cache::Cache;
+use bazaar_protocol::{MonotonicTime, internal::LeaseGrant};
 
 use crate::{
     bounds::Bounds,

@@ -8,11 +8,11 @@ use std::{
 };
 
 use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Ledger, Serving, StockUpdate};
-use bazaar_domain::{
+use bazaar_frontend::lookup::cache::StockResponse;
+use bazaar_protocol::{
     MonotonicTime,
     internal::{CatalogToFrontend, Fetch, LeaseGrant, Reading},
 };
-use bazaar_frontend::lookup::cache::StockResponse;
 
 use crate::{
     action::Action,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bazaar_domain::internal::CatalogToFrontend;
+use bazaar_protocol::internal::CatalogToFrontend;
 
 use crate::{
     action::Action,

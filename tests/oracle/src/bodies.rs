@@ -2,7 +2,7 @@
 //!
 //! The product has its own code for this. The oracle must not call it: a wrong total would then be expected too.
 
-use bazaar_domain::{
+use bazaar_shop::{
     IdempotencyKey, KeyScope, ListingChange, Operation, Order, Side, Stock,
     basket::{Basket, PricedLine},
     feed::Event,

@@ -20,8 +20,8 @@ mod tests;
 use std::{collections::HashMap, fmt, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{Command, Operation};
 pub use bazaar_reference::Model;
+use bazaar_shop::{Command, Operation};
 use bytes::Bytes;
 use reqwest::{Request, Url};
 use serde_json::{Value, json};

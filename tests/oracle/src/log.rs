@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bazaar_domain::{
-    Command, Operation,
+use bazaar_protocol::{
     api::{Data, Health},
-    codec,
     status::raft_view::EntryView,
-    version,
 };
+use bazaar_shop::{Command, Operation, codec, version};
 use parking_lot::Mutex;
 use reqwest::Client;
 use serde::de::DeserializeOwned;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use bazaar_domain::{AccountId, ApiError, Command, Operation, Outcome, StockName, feed::Event, order::Decision};
+use bazaar_protocol::ApiError;
 use bazaar_reference::Model;
+use bazaar_shop::{AccountId, Command, Operation, Outcome, StockName, feed::Event, order::Decision};
 use serde_json::{Value, json};
 
 use crate::{bodies, keyless};

@@ -1,6 +1,6 @@
 //! Histories by hand. The log lists 10 of A and of B at index 1, and the key `k` buys 3 of A at index 2.
 
-use bazaar_domain::{Listing, ListingChange, Quantity, Side, Trade};
+use bazaar_shop::{Listing, ListingChange, Quantity, Side, Trade};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use bazaar_domain::{
+use bazaar_shop::{
     AccountId, Cents, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
     feed::{Event, EventType, OtherEvent, UnitChange},

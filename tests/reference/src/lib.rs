@@ -8,7 +8,7 @@ mod stock;
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{
+use bazaar_shop::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Sellers, Side, Stock,
     StockChange, StockName, Timestamp, Trade,
     basket::{Basket, BasketState, PricedLine},
@@ -202,7 +202,6 @@ impl Model {
             returns: None,
             restock: true,
             other_events: (self.events.len() - self.orders.len()) as u64,
-            returned: 0,
         }
     }
 

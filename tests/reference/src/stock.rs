@@ -1,6 +1,6 @@
 //! A stock, its limits, and the changes that administrators make.
 
-use bazaar_domain::{
+use bazaar_shop::{
     Cents, ListingChange, Rejection, Sellers, Stock, StockName,
     inventory::AccountPosition,
     limits::STOCK_QUANTITY_MAX,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::process::{
+use bazaar_server::process::{
     output::{self, print_line},
     start::exit_code,
 };

@@ -1,8 +1,11 @@
 //! Which batches and inventories enter the copy (R9).
 
-use bazaar_domain::{
-    ErrorKind, StockChange,
+use bazaar_protocol::{
+    ErrorKind,
     internal::{InventorySnapshot, PublishBatch},
+};
+use bazaar_shop::{
+    StockChange,
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
 };
 

@@ -2,7 +2,7 @@
 
 mod incoming;
 
-use bazaar_domain::Cents;
+use bazaar_shop::Cents;
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn stock(text: &str, quantity: u64, version: u64) -> Stock {
         is_open: true,
         counted_version: 1,
         held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
+        sellers: bazaar_shop::Sellers::Anyone,
         max_per_account: None,
     }
 }

@@ -3,14 +3,15 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{
-    ReplicaId, StockName,
+use bazaar_protocol::{
+    ReplicaId,
     api::Role,
     status::{
         failover::{Gap, Milestones, UnixMs, split},
         summary::Spread,
     },
 };
+use bazaar_shop::StockName;
 use clap::{Args, ValueEnum};
 use rand::{SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde::Serialize;

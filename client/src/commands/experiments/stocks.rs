@@ -6,7 +6,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, Sellers, StockName};
+use bazaar_protocol::{Address, ErrorKind};
+use bazaar_shop::{Cents, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
 

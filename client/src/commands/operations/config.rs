@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
-use bazaar_domain::config::ClusterConfig;
-use bazaar_service::security::auth::check_file;
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::security::auth::check_file;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

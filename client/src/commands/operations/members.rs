@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ErrorKind, ReplicaId,
     api::{Health, MemberChange, MemberView, Members, Role},
     config::{ClusterConfig, ReplicaConfig},

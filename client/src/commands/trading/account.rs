@@ -1,10 +1,8 @@
 //! `bazaar account`.
 
 use anyhow::Result;
-use bazaar_domain::{
-    AccountId,
-    api::baskets::{AccountView, PositionView},
-};
+use bazaar_protocol::api::baskets::{AccountView, PositionView};
+use bazaar_shop::AccountId;
 
 use crate::{
     api::frontend::explained,

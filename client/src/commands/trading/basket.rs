@@ -6,15 +6,19 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow};
-use bazaar_domain::{
-    AccountId, ApiError, IdempotencyKey, KeyScope, Operation, Reference,
+use bazaar_protocol::{
     api::baskets::{
         BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody,
         PricedLineView,
     },
+    limits::PAGE_ORDERS_MAX,
+};
+use bazaar_shop::{
+    AccountId, IdempotencyKey, KeyScope, Operation, Reference,
     basket::BasketState,
-    limits::{HOLD_SECONDS_MAX, PAGE_ORDERS_MAX},
+    limits::HOLD_SECONDS_MAX,
     operation::{BasketAction, ReturnedLine},
+    values::InvalidValue,
     values::Total,
 };
 use clap::{ArgGroup, Args, Subcommand};
@@ -232,8 +236,8 @@ async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
-fn usage(error: ApiError) -> CliError {
-    CliError::new(Exit::Usage, error.message)
+fn usage(InvalidValue(message): InvalidValue) -> CliError {
+    CliError::new(Exit::Usage, message)
 }
 
 /// Prints why lines were rejected. The response has only their indexes, which refer to `lines` if the command has sent any.

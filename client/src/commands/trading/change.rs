@@ -1,8 +1,9 @@
 //! Sends a request with an idempotency key. However the command ends without the result, its error names the key.
 
 use anyhow::{Result, bail};
-use bazaar_domain::{ErrorKind, IdempotencyKey};
-use bazaar_service::process::output;
+use bazaar_protocol::ErrorKind;
+use bazaar_server::process::output;
+use bazaar_shop::IdempotencyKey;
 
 use crate::{
     api::frontend::{fresh_key, sentence},

@@ -1,7 +1,8 @@
 //! `bazaar query`, also called `bazaar lookup`.
 
 use anyhow::Result;
-use bazaar_domain::{StockName, api::StockView};
+use bazaar_protocol::api::StockView;
+use bazaar_shop::StockName;
 use clap::Args;
 use serde::Serialize;
 

@@ -1,10 +1,11 @@
 //! `bazaar buy`, `bazaar sell`, `bazaar trade` and `bazaar return`.
 
 use anyhow::Result;
-use bazaar_domain::{
-    AccountId, Cents, ClusterNumber, IdempotencyKey, Quantity, Reference, Side, StockName,
+use bazaar_protocol::{
+    ClusterNumber,
     api::{OrderView, TradeBody, baskets::ReturnBody},
 };
+use bazaar_shop::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName};
 use clap::Args;
 use serde::Serialize;
 

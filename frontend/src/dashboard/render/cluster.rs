@@ -1,6 +1,6 @@
 //! The banner with the cluster's state, and the diagram of its processes.
 
-use bazaar_domain::status::health::ClusterState;
+use bazaar_protocol::status::health::ClusterState;
 use maud::{Markup, html};
 
 use super::{Verbs, text::clock};

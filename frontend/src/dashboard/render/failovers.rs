@@ -1,6 +1,6 @@
 //! The failovers, step by step.
 
-use bazaar_domain::status::health::counted;
+use bazaar_protocol::status::health::counted;
 use maud::{Markup, html};
 
 use super::text::{clock, ms};

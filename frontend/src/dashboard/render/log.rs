@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use bazaar_domain::status::raft_view::{EntryState, EntryView};
+use bazaar_protocol::status::raft_view::{EntryState, EntryView};
 use maud::{Markup, html};
 use serde_json::Value;
 

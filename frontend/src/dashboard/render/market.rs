@@ -1,6 +1,6 @@
 //! The fixed elements of the view Market. `assets/market.js` fills the lists.
 
-use bazaar_domain::limits::{HOLD_SECONDS_MAX, TRADE_QUANTITY_MAX};
+use bazaar_shop::limits::{HOLD_SECONDS_MAX, TRADE_QUANTITY_MAX};
 use maud::{Markup, html};
 
 use super::section;

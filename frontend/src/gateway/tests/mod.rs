@@ -4,13 +4,12 @@ mod counts;
 mod deadlines;
 mod sending;
 
-use bazaar_domain::{
-    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, Operation, Outcome, Quantity, ReplicaId,
-    Side, StockName, Trade,
-    order::Decision,
+use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
     query::{OrderByNumber, Query, QueryResult, TypedQuery},
 };
-use bazaar_service::CallError;
+use bazaar_server::CallError;
+use bazaar_shop::{Cents, IdempotencyKey, Operation, Outcome, Quantity, Side, StockName, Trade, order::Decision};
 
 use super::{
     batcher::{CallId, Input, Output, WorkId},

@@ -1,6 +1,6 @@
 //! Combining requests into calls, and retries.
 
-use bazaar_domain::limits::BATCH_TRADES_MAX;
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
 
 use super::*;
 

@@ -14,13 +14,13 @@ use std::{
 };
 
 use axum::http::HeaderValue;
-use bazaar_domain::{
-    ClusterNumber, MonotonicTime, Stock, StockName,
+use bazaar_protocol::{
+    ClusterNumber, MonotonicTime,
     api::{Data, StockView},
     internal::{InvalidatedStocks, PREFETCHES_MAX},
-    limits::STOCKS_MAX,
 };
-use bazaar_service::server::extract::json_line;
+use bazaar_server::http::extract::json_line;
+use bazaar_shop::{Stock, StockName, limits::STOCKS_MAX};
 use bytes::Bytes;
 use lru::LruCache;
 

@@ -1,4 +1,4 @@
-use bazaar_domain::Cents;
+use bazaar_shop::Cents;
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn stock(text: &str, version: u64) -> Stock {
         trade_volume: 0,
         version,
         held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
+        sellers: bazaar_shop::Sellers::Anyone,
         max_per_account: None,
         max_quantity: None,
         is_removed: false,

@@ -15,8 +15,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, config::ClusterConfig};
-use bazaar_service::{
+use bazaar_protocol::{ReplicaId, config::ClusterConfig};
+use bazaar_server::{
     backup::{Recovered, RecoverySource},
     storage::data_dir::{DataDir, has_marker},
 };

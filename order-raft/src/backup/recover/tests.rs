@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::SystemTime};
 
-use bazaar_domain::{Cents, Command, Listing, ListingChange, Quantity, Side, Trade};
+use bazaar_shop::{Cents, Command, Listing, ListingChange, Quantity, Side, Trade};
 use futures::executor::block_on;
 use openraft::{
     EntryPayload, Membership,

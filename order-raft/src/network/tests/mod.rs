@@ -8,11 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{Command, status::events::EventDetails};
-use bazaar_service::{
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_server::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
+use bazaar_shop::Command;
 use futures::{StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,
@@ -196,7 +197,7 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     leader.initialize(BTreeMap::from([(FIRST, Member::default()), (SERVER_ID, server.member())])).await.unwrap();
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
-    let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_domain::Operation>::new()));
+    let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_shop::Operation>::new()));
     // Each write causes an append without entries, which is dropped only if the next write follows within milliseconds.
     // So a busy machine needs more writes.
     let without_entries = || peer.started.borrow().iter().filter(|first| **first == 0).count();

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
-use bazaar_domain::config::ClusterConfig;
-use bazaar_service::{Clock, security::tls::Connector};
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::{Clock, security::tls::Connector};
 use openraft::{
     RaftNetworkFactory,
     raft::{

@@ -5,8 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bazaar_domain::codec::{self, DecodeError};
-use bazaar_service::process::open_files;
+use bazaar_server::process::open_files;
+use bazaar_shop::codec::{self, DecodeError};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
     IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,

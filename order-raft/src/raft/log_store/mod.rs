@@ -27,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::status::events::EventDetails;
+use bazaar_protocol::status::events::EventDetails;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::{
     RaftLogReader,

@@ -3,8 +3,8 @@
 use std::{io, path::Path};
 
 use anyhow::Result;
-use bazaar_domain::status::raft_view::{StoppedEntry, StoppedLog, StoppedVote};
-use bazaar_service::storage::data_dir::DataDir;
+use bazaar_protocol::status::raft_view::{StoppedEntry, StoppedLog, StoppedVote};
+use bazaar_server::storage::data_dir::DataDir;
 
 use super::{
     LogOwner, check_complete,
@@ -77,9 +77,8 @@ fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>, committed: Option
 mod tests {
     use std::{collections::BTreeMap, fs};
 
-    use bazaar_domain::{
-        Command, IdempotencyKey, Quantity, Side, StockName, operation::Trade, status::raft_view::LogPosition,
-    };
+    use bazaar_protocol::status::raft_view::LogPosition;
+    use bazaar_shop::{Command, IdempotencyKey, Quantity, Side, StockName, operation::Trade};
     use openraft::EntryPayload;
     use serde_json::json;
     use tempfile::TempDir;

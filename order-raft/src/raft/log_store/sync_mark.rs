@@ -9,18 +9,20 @@
 //! slow down every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
 
 use std::{
-    fs,
-    fs::File,
+    fs::{self, File},
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, mpsc, mpsc::RecvTimeoutError},
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
     time::{Duration, Instant},
 };
 
-use bazaar_domain::codec;
-use bazaar_service::storage::data_dir::write_durably;
+use bazaar_server::storage::data_dir::write_durably;
+use bazaar_shop::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

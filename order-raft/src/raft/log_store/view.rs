@@ -1,10 +1,10 @@
 //! The log and its entries as JSON, for `GET /admin/raft`, `GET /admin/log` and `bazaar log`.
 
-use bazaar_domain::{
-    Command, Operation,
-    codec::DecodeError,
+use bazaar_protocol::{
     status::raft_view::{EntryView, LogPosition, LogView},
+    text,
 };
+use bazaar_shop::{Command, Operation, codec::DecodeError};
 use openraft::EntryPayload;
 use serde_json::{Value, json};
 
@@ -70,14 +70,14 @@ pub fn entry_view(entry: &Entry, committed: Option<LogId>) -> Result<EntryView, 
 fn kind(command: &Command) -> &'static str {
     match command.operations.split_first() {
         None => "expiry",
-        Some((first, rest)) if rest.iter().all(|other| other.kind() == first.kind()) => first.kind(),
+        Some((first, rest)) if rest.iter().all(|other| text::kind(other) == text::kind(first)) => text::kind(first),
         Some(_) => "mixed",
     }
 }
 
 /// The fields of the operation that are set, and a `text` for people.
 fn item(operation: &Operation) -> Value {
-    let mut item = json!({ "text": operation.to_string() });
+    let mut item = json!({ "text": text::describe(operation) });
     // Serde wraps the fields in an object with the name of the variant.
     let wrapped = json!(operation);
     let fields = wrapped.as_object().and_then(|wrapper| wrapper.values().next()?.as_object());

@@ -1,7 +1,12 @@
 //! The audit finds each kind of wrong row.
 
-use bazaar_domain::{
+use bazaar_shop::{
     AccountId, Operation,
+    apply::{
+        Store,
+        holds::Hold,
+        rows::{self, BASKET, HOLD, RETURNED, numbered},
+    },
     basket::{Basket, BasketState},
     codec,
     inventory::AccountPosition,
@@ -11,10 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::state_machine::{
-    apply::Store,
-    holds::Hold,
     invariants::verify,
-    rows::{self, BASKET, HOLD, RETURNED, numbered},
     store::{ORDERS, ROWS},
 };
 
@@ -57,7 +59,7 @@ fn change<T: Serialize + DeserializeOwned>(db: &StateDb, key: &[u8], edit: impl 
 fn change_order(db: &StateDb, number: u64, edit: impl FnOnce(&mut Order)) {
     let mut order = db.order(number).unwrap().unwrap();
     edit(&mut order);
-    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), bazaar_domain::codec::encode(&order)).unwrap();
+    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), bazaar_shop::codec::encode(&order)).unwrap();
 }
 
 fn without(key: &[u8]) -> Vec<String> {

@@ -1,18 +1,18 @@
 //! Baskets, holds, returns, accounts and the index, on a real database. `tests/fuzz` compares random logs with a model.
 
-use bazaar_domain::{
+use Side::{Buy, Sell};
+use bazaar_protocol::query::{FindOrders, RejectedLinesOf};
+use bazaar_shop::{
     Operation, Sellers,
     basket::{BasketState, RejectedLines},
     limits::{HOLDS_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
     operation::{Actor, BasketAction, BasketRequest, QuantityChange, ReturnedLine, Update},
-    query::{FindOrders, RejectedLinesOf},
 };
 
 use super::{
     shop::{Shop, YEAR_MS},
     *,
 };
-use Side::{Buy, Sell};
 
 #[test]
 fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
@@ -124,7 +124,7 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
     let made = Timestamp::from_millis(0);
     let expires = Timestamp::from_millis(u64::MAX);
     for id in 600..HOLDS_MAX as u64 {
-        shop.state.inner.write().state.holds.insert(holds::Hold {
+        shop.state.inner.write().state.holds.insert(bazaar_shop::apply::holds::Hold {
             id: id + 1_000,
             made,
             expires,
@@ -253,7 +253,7 @@ proptest! {
             for _ in 0..=all.len() {
                 let page = query(&shop.state, find.clone()).0.unwrap();
                 prop_assert!(page.orders.len() <= limit);
-                found.extend(page.orders);
+                found.extend(page.orders.into_iter().map(|order| order.record));
                 match page.next {
                     Some(next) if newest_first => find.before = next,
                     Some(next) => find.after = next,

@@ -7,11 +7,12 @@ use std::{
     mem::discriminant,
 };
 
-use bazaar_domain::{
+use bazaar_protocol::{limits::PAGE_ORDERS_MAX, query::*};
+use bazaar_shop::{
     AccountId, codec,
-    limits::{BASKET_LINES_MAX, PAGE_ORDERS_MAX},
+    filter::OpenHolds,
+    limits::BASKET_LINES_MAX,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
-    query::*,
 };
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 

@@ -1,13 +1,13 @@
 //! The feed: what its events say, and how queries filter and page them.
 
-use bazaar_domain::{
+use Side::{Buy, Sell};
+use bazaar_protocol::query::FoundEvents;
+use bazaar_shop::{
     feed::Progress,
     operation::{NewBasket, Return},
-    query::FoundEvents,
 };
 
 use super::{shop::Shop, *};
-use Side::{Buy, Sell};
 
 fn all() -> FindEvents {
     FindEvents { limit: usize::MAX, ..FindEvents::default() }

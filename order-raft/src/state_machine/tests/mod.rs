@@ -10,8 +10,12 @@ mod storage;
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use bazaar_domain::{
-    self, Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, Stock,
+use bazaar_protocol::{
+    self,
+    query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
+};
+use bazaar_shop::{
+    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, Stock,
     StockName, Timestamp, Trade,
     basket::Basket,
     digest::Digest,
@@ -19,7 +23,6 @@ use bazaar_domain::{
     limits::{BASKET_LINES_MAX, STOCK_QUANTITY_MAX},
     operation::BasketAction,
     order::{Decision, Outcome},
-    query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;
@@ -148,7 +151,7 @@ fn an_order_keeps_its_time_and_reference() {
         assert!(matches!(decisions[..], [Decision::Ordered { time: found, .. }] if found == time));
     }
     let order = query(&ReplicatedState::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
-    assert_eq!((order.time, order.reference), (time, reference));
+    assert_eq!((order.time, order.record.reference), (time, reference));
 }
 
 /// Sets counters of the stock A that only millions of trades could reach.

@@ -1,9 +1,10 @@
 //! Changes of open holds, their lists, and their expiry.
 
-use bazaar_domain::{
+use bazaar_protocol::query::RejectedLinesOf;
+use bazaar_shop::{
     basket::RejectedLines,
+    filter::OpenHolds,
     operation::{Actor, BasketAction, BasketRequest, Line, QuantityChange, Update},
-    query::{OpenHolds, RejectedLinesOf},
 };
 
 use super::{shop::Shop, *};
@@ -106,7 +107,7 @@ fn a_line_without_a_price_never_inherits_that_of_a_gift() {
 fn a_confirmation_with_a_total_succeeds_only_for_that_total() {
     let shop = Shop::new();
     let id = shop.hold(1);
-    let confirm = |cents| shop.settle(id, BasketAction::Confirm { total: Some(bazaar_domain::values::Total(cents)) });
+    let confirm = |cents| shop.settle(id, BasketAction::Confirm { total: Some(bazaar_shop::values::Total(cents)) });
     change_lines(&shop, id, &[line(5)]).unwrap();
     assert_eq!((confirm(1_599), shop.units()), (Err(Rejection::BasketChanged), (95, 5, 0)));
     assert_eq!([confirm(7_995), confirm(7_995)], [Ok(Outcome::Basket { id }); 2]);

@@ -1,13 +1,13 @@
 //! A small shop on a real database, with a clock that the test sets.
 
-use bazaar_domain::{
+use Side::Buy;
+use bazaar_protocol::query::BasketById;
+use bazaar_shop::{
     KeyScope,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, Return, Update},
-    query::BasketById,
 };
 
 use super::*;
-use Side::Buy;
 
 pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
 
@@ -106,7 +106,7 @@ impl Shop {
     }
 
     pub(super) fn order(&self, number: u64) -> Order {
-        query(&self.state, OrderByNumber(number)).0.unwrap()
+        query(&self.state, OrderByNumber(number)).0.unwrap().record
     }
 
     /// Of A: available, held, and owned by `ann`.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::{connection::Connection, security::tls::Connector};
+use bazaar_server::{connection::Connection, security::tls::Connector};
 use bytes::Bytes;
 use futures::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use hdrhistogram::Histogram;

@@ -4,13 +4,13 @@ pub mod client;
 pub mod stages;
 
 use anyhow::{Result, ensure};
-use bazaar_domain::api::{Data, StockView};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
     wait_until,
 };
-use bazaar_service::security::auth::tokens;
+use bazaar_protocol::api::{Data, StockView};
+use bazaar_server::security::auth::tokens;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 

@@ -15,7 +15,7 @@ use bazaar_harness::{
     wait::POLL_INTERVAL,
     wait_until,
 };
-use bazaar_service::security::tls::Connector;
+use bazaar_server::security::tls::Connector;
 use tempfile::TempDir;
 
 use super::{pgbench, script};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use bazaar_domain::status::summary::Spread;
+use bazaar_protocol::status::summary::Spread;
 use serde::Serialize;
 
 use crate::measure::{

@@ -7,8 +7,8 @@ mod day;
 use std::{collections::BTreeMap, env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::feed::UnitChange;
 use bazaar_harness::{Cluster, Name, openapi, wait_until};
+use bazaar_shop::feed::UnitChange;
 use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -4,7 +4,6 @@ mod snapshots;
 
 use std::{marker::PhantomData, time::Duration};
 
-use bazaar_domain::{Timestamp, codec, internal::ReplyTo};
 use bazaar_order_raft::{
     network::{
         append::append_item,
@@ -13,7 +12,9 @@ use bazaar_order_raft::{
     raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
     snapshot_dir::SnapshotFile,
 };
-use bazaar_service::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
+use bazaar_protocol::internal::ReplyTo;
+use bazaar_server::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
+use bazaar_shop::{Timestamp, codec};
 use bytes::BytesMut;
 use openraft::{
     EntryPayload,

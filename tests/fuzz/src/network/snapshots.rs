@@ -7,7 +7,6 @@ use std::{
 };
 
 use arbitrary::{Result, Unstructured};
-use bazaar_domain::codec;
 use bazaar_order_raft::{
     network::{
         messages::{SnapshotOffer, ToPeer},
@@ -15,6 +14,7 @@ use bazaar_order_raft::{
     },
     snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest},
 };
+use bazaar_shop::codec;
 use bytes::Bytes;
 use tempfile::TempDir;
 

@@ -2,27 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{
-    IdempotencyKey, Order, StockChange, codec,
-    digest::Digest,
-    digest::StocksChecksum,
-    inventory::Stock,
-    order::{Decision, StoredOutcome},
-    values::KeyHash,
-};
-use bazaar_order_raft::raft::fault::Fault;
 use bazaar_order_raft::{
-    raft::types::{Entry, LogId},
+    raft::{
+        fault::Fault,
+        types::{Entry, LogId},
+    },
     state_machine::{
-        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, Totals},
         apply_entry, index_of,
         recent::RecentChanges,
-        rows::HOLD,
         store::{
             LAST_APPLIED_KEY, LAST_BASKET_KEY, LastApplied, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, ROWS, Row,
             STOCKS, TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
         },
     },
+};
+use bazaar_shop::{
+    IdempotencyKey, Order, StockChange,
+    apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, Totals, rows::HOLD},
+    codec,
+    digest::{Digest, StocksChecksum},
+    inventory::Stock,
+    order::{Decision, StoredOutcome},
+    values::KeyHash,
 };
 use serde::de::DeserializeOwned;
 
@@ -40,18 +41,20 @@ impl Rows {
 
     fn of_family<T: DeserializeOwned>(&self, family: &'static str) -> Vec<T> {
         let rows = self.0.iter().filter(|((found, _), _)| *found == family);
-        rows.map(|(_, record)| bazaar_domain::codec::decode(record).expect("a stored record can be decoded")).collect()
+        rows.map(|(_, record)| bazaar_shop::codec::decode(record).expect("a stored record can be decoded")).collect()
     }
 }
 
 impl Store for Rows {
+    type Error = Fault;
+
     fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         Ok(keys.iter().map(|key| self.read(OUTCOMES, key)).collect())
     }
 
     fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
         let record = self.0.get(&(ORDERS, number.to_be_bytes().to_vec()));
-        Ok(record.map(|record| bazaar_domain::codec::decode(record).expect("a stored record can be decoded")))
+        Ok(record.map(|record| bazaar_shop::codec::decode(record).expect("a stored record can be decoded")))
     }
 
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {

@@ -9,21 +9,18 @@ mod stored;
 use std::collections::BTreeMap;
 
 use arbitrary::Unstructured;
-use bazaar_domain::{
+use bazaar_order_raft::{
+    raft::types::{Entry, LogId},
+    state_machine::store::Row,
+};
+use bazaar_reference::{Expected, Model};
+use bazaar_shop::{
     IdempotencyKey, Order, StockChange,
+    apply::{DIGEST_EVERY_ORDERS, Totals, rows},
     digest::Digest,
     inventory::{AccountPosition, Stock},
     order::{Decision, StoredOutcome},
 };
-use bazaar_order_raft::{
-    raft::types::{Entry, LogId},
-    state_machine::{
-        apply::{DIGEST_EVERY_ORDERS, Totals},
-        rows,
-        store::Row,
-    },
-};
-use bazaar_reference::{Expected, Model};
 use serde::de::DeserializeOwned;
 
 use self::{
@@ -215,7 +212,7 @@ fn apply<R: Replica>(replica: &mut R, log: &[Logged]) {
 mod tests {
     use std::{collections::HashSet, mem::discriminant};
 
-    use bazaar_domain::Outcome;
+    use bazaar_shop::Outcome;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 //! limits.
 
 use arbitrary::{Result, Unstructured};
-use bazaar_domain::{
+use bazaar_order_raft::raft::types::{Entry, LogCommand};
+use bazaar_shop::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Side, StockName, Trade,
     limits::{PRICE_CENTS_MAX, STOCK_QUANTITY_MAX, TRADE_QUANTITY_MAX},
 };
-use bazaar_order_raft::raft::types::{Entry, LogCommand};
 use openraft::EntryPayload;
 
 use super::shop::Shop;

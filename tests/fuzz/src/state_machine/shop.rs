@@ -2,7 +2,8 @@
 //! Most numbers are small, so that operations often succeed and often meet a limit.
 
 use arbitrary::{Result, Unstructured};
-use bazaar_domain::{
+use bazaar_reference::Model;
+use bazaar_shop::{
     AccountId, Cents, Command, IdempotencyKey, KeyScope, Listing, ListingChange, Operation, Quantity, Reference,
     Sellers, Side, Stock, StockName, Timestamp, Trade,
     limits::{HOLD_SECONDS_MAX, PRICE_CENTS_MAX, STOCK_QUANTITY_MAX, TRADE_QUANTITY_MAX},
@@ -10,7 +11,6 @@ use bazaar_domain::{
         Actor, BasketAction, BasketRequest, Line, NewBasket, QuantityChange, Return, ReturnedLine, Since, Update,
     },
 };
-use bazaar_reference::Model;
 
 use crate::samples::{key, name};
 
@@ -225,7 +225,7 @@ fn actor(u: &mut Unstructured<'_>) -> Result<Actor> {
 fn action(u: &mut Unstructured<'_>) -> Result<BasketAction> {
     Ok(match u.int_in_range(0..=6)? {
         0 => BasketAction::Confirm { total: None },
-        1 => BasketAction::Confirm { total: Some(bazaar_domain::values::Total(u.int_in_range(0..=3)?)) },
+        1 => BasketAction::Confirm { total: Some(bazaar_shop::values::Total(u.int_in_range(0..=3)?)) },
         2 => BasketAction::Cancel,
         3 | 4 => {
             let lines: Vec<Line> = (0..u.int_in_range(0..=3)?).map(|_| line(u, true)).collect::<Result<_>>()?;

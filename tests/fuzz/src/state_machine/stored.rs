@@ -2,24 +2,22 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use bazaar_domain::{
-    IdempotencyKey, Order, StockChange,
-    digest::Digest,
-    feed::Event,
-    inventory::{AccountPosition, Stock},
-    order::{Decision, StoredOutcome},
-    query::{FindEvents, FindOrders, OpenHolds, PositionsOf, TypedQuery},
-};
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
-    state_machine::{
-        ReplicatedState,
-        apply::{Store, Totals},
-        store::Row,
-    },
+    state_machine::{ReplicatedState, store::Row},
 };
+use bazaar_protocol::query::{FindEvents, FindOrders, PositionsOf, ReadOrder, TypedQuery};
 use bazaar_reference::Model;
+use bazaar_shop::{
+    IdempotencyKey, Order, StockChange,
+    apply::{Store, Totals},
+    digest::Digest,
+    feed::Event,
+    filter::OpenHolds,
+    inventory::{AccountPosition, Stock},
+    order::{Decision, StoredOutcome},
+};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
@@ -42,7 +40,7 @@ impl Stored {
     }
 
     /// Follows the pages of a search to their end.
-    fn find_all(&self, mut query: FindOrders) -> Vec<Order> {
+    fn find_all(&self, mut query: FindOrders) -> Vec<ReadOrder> {
         let mut orders = Vec::new();
         loop {
             let found = self.query(&query).expect("the index is not far behind");
@@ -172,7 +170,7 @@ impl Replica for Stored {
                 let orders = model.orders.iter().filter(|order| account.is_none() || order.account == account);
                 let mut orders: Vec<_> = orders
                     .filter(|order| name.is_none_or(|name| name == order.name))
-                    .map(|order| Order { returned: model.returned(order.number), ..order.clone() })
+                    .map(|order| ReadOrder { record: order.clone(), returned: model.returned(order.number) })
                     .collect();
                 let is_about =
                     |event: &&Event| name.is_none_or(|name| event.changes().iter().any(|it| it.name == name));

@@ -13,7 +13,10 @@ use bazaar_harness::{
     networks::{self, Options},
     process::interrupted,
 };
-use bazaar_service::process::{output, output::print_line, start::exit_code};
+use bazaar_server::process::{
+    output::{self, print_line},
+    start::exit_code,
+};
 use clap::Parser;
 
 /// The history of a round stays in memory until it is checked, so a long run has many rounds, each with a new cluster.

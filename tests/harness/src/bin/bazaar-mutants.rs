@@ -7,7 +7,10 @@ use bazaar_harness::{
     chaos::{Chaos, Detection, MUTANTS, Mutant, prepare_cluster},
     process::interrupted,
 };
-use bazaar_service::process::{output, output::print_line, start::exit_code};
+use bazaar_server::process::{
+    output::{self, print_line},
+    start::exit_code,
+};
 use clap::Parser;
 
 /// Breaks rules of the service on purpose, one at a time, and shows which check notices it.

@@ -20,7 +20,7 @@ mod spare;
 use std::{collections::BTreeSet, fs, mem, path::Path, time::Instant};
 
 use anyhow::{Context, Result, bail};
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 use rand::{
     RngExt, SeedableRng,
     rngs::StdRng,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 
 use super::{Chaos, Check, Fault, prepare_cluster_with};
 

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{
+use bazaar_protocol::{
     api::{Data, Health},
     status::{events::EventDetails, raft_view::RaftView},
 };

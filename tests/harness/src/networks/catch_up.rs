@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_domain::status::events::EventDetails;
+use bazaar_protocol::status::events::EventDetails;
 use serde_json::json;
 
 use super::{

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 use tokio::time::sleep;
 
 use super::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 use reqwest::RequestBuilder;
 use tokio::time::sleep;
 

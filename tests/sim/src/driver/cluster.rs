@@ -11,9 +11,9 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use bazaar_domain::api::{Health, Role};
 use bazaar_oracle::CommittedLog;
-use bazaar_service::security::{auth::tokens::hash, tls::Connector};
+use bazaar_protocol::api::{Health, Role};
+use bazaar_server::security::{auth::tokens::hash, tls::Connector};
 use futures::future::{join_all, try_join_all};
 use reqwest::{
     Client,

@@ -26,7 +26,7 @@ use std::{
 };
 
 use anyhow::Result;
-use bazaar_service::process::output::print_line;
+use bazaar_server::process::output::print_line;
 use clap::ValueEnum;
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};

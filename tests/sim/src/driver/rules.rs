@@ -3,8 +3,8 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use bazaar_domain::api::{Data, DigestView, ErrorBody};
 use bazaar_oracle::Model;
+use bazaar_protocol::api::{Data, DigestView, ErrorBody};
 use futures::future::{join_all, try_join_all};
 use serde_json::Value;
 use tokio::time::sleep;

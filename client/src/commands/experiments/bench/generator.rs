@@ -2,7 +2,8 @@
 
 use std::{fmt::Write as _, sync::Arc};
 
-use bazaar_domain::{Side, StockName, api::ErrorBody, internal::headers::IDEMPOTENCY_KEY, values::escape::url_encoded};
+use bazaar_protocol::{api::ErrorBody, internal::headers::IDEMPOTENCY_KEY, text::url_encoded};
+use bazaar_shop::{Side, StockName};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, header::CONTENT_TYPE};
 
@@ -130,7 +131,7 @@ fn alternating(index: u64) -> Side {
 mod tests {
     use std::collections::{BTreeMap, HashSet};
 
-    use bazaar_domain::api::{TradeBatchBody, TradeBody};
+    use bazaar_protocol::api::{TradeBatchBody, TradeBody};
 
     use super::*;
 

@@ -18,13 +18,20 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{StockName, limits::BATCH_TRADES_MAX};
-use bazaar_service::process::open_files;
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use bazaar_server::process::open_files;
+use bazaar_shop::StockName;
 use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
+use generator::LoadSpec;
+use pace::Schedule;
+use report::BenchReport;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
+use series::Series;
+use target::Target;
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep_until};
+use worker::Worker;
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
@@ -32,12 +39,6 @@ use crate::{
     context::Context,
     output::{counted, terminal},
 };
-use generator::LoadSpec;
-use pace::Schedule;
-use report::BenchReport;
-use series::Series;
-use target::Target;
-use worker::Worker;
 
 /// Each connection uses a local port.
 const CONNECTIONS_MAX: u64 = 20_000;

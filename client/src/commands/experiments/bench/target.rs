@@ -1,7 +1,7 @@
 //! The frontend to measure.
 
 use anyhow::{Result, anyhow, ensure};
-use bazaar_service::{CallError, connection::Connection, security::tls::Connector};
+use bazaar_server::{CallError, connection::Connection, security::tls::Connector};
 use reqwest::Url;
 
 use crate::api::frontend::Frontend;

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::{CallError, connection::Connection};
+use bazaar_server::{CallError, connection::Connection};
 use http::header::CONNECTION;
 use tokio::{
     runtime::{Builder, LocalOptions},

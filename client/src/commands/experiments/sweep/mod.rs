@@ -8,8 +8,9 @@ pub mod report;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::StockName;
+use bazaar_shop::StockName;
 use clap::Args;
+use report::{Cache, Measurements, Request, SweepReport};
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
@@ -24,7 +25,6 @@ use crate::{
         write_file, write_json,
     },
 };
-use report::{Cache, Measurements, Request, SweepReport};
 
 const CLIENTS_MAX: u64 = 1_000;
 const REQUESTS_MAX: u64 = 10_000_000;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::status::summary::Spread;
+use bazaar_protocol::status::summary::Spread;
 use serde::{Deserialize, Serialize};
 
 use crate::{

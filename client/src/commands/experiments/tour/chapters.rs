@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{
-    IdempotencyKey, Quantity, ReplicaId, Side,
+use bazaar_protocol::{
+    ReplicaId,
     api::{Health, KeyOutcome, OrderView, Role, TradeBody},
     status::raft_view::EntryView,
 };
+use bazaar_shop::{IdempotencyKey, Quantity, Side};
 use futures::future::join_all;
 use serde_json::Value;
 
@@ -255,7 +256,7 @@ fn has_key(logged: &Value, key: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::KeyScope;
+    use bazaar_shop::KeyScope;
     use serde_json::json;
 
     use super::*;

@@ -14,12 +14,14 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{
-    IdempotencyKey, ReplicaId, StockName,
+use bazaar_protocol::{
+    ReplicaId,
     status::events::{EventDetails, RaftEvent},
-    values::escape::shell_word,
+    text::shell_word,
 };
+use bazaar_shop::{IdempotencyKey, StockName};
 use clap::Args;
+use console::Console;
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::{process::Command, time::sleep};
@@ -38,7 +40,6 @@ use crate::{
         verdicts::{Row, rows_text},
     },
 };
-use console::Console;
 
 /// The smallest cluster that survives the loss of a replica.
 const REPLICAS_MIN: usize = 3;

@@ -1,11 +1,12 @@
 //! The chapter about a network partition.
 
 use anyhow::{Context as _, Result};
-use bazaar_domain::{
-    IdempotencyKey, ReplicaId,
+use bazaar_protocol::{
+    ReplicaId,
     api::Health,
     status::{events::EventDetails, raft_view::EntryView},
 };
+use bazaar_shop::IdempotencyKey;
 
 use super::{Tour, about_stock, chapters::find_entry, key_after};
 use crate::{

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bazaar_domain::ReplicaId;
+use bazaar_protocol::ReplicaId;
 
 use super::{Tour, about_stock, key_after};
 use crate::{api::admin::wait_healthy, output::exit::Exit};

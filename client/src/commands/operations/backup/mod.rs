@@ -12,8 +12,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use bazaar_domain::ReplicaId;
-use bazaar_service::{
+use bazaar_protocol::ReplicaId;
+use bazaar_server::{
     backup::{NullSink, STANDARD_STREAM, Verified, open_backup, read_archive},
     storage::data_dir::make_private,
 };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use bazaar_service::backup::Recovered;
+use bazaar_server::backup::Recovered;
 use clap::Args;
 use serde::Serialize;
 

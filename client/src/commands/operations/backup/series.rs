@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use bazaar_service::{
+use bazaar_server::{
     backup::{Manifest, read_manifest},
     storage::disk::has_room_for_replica,
 };

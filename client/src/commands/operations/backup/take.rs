@@ -13,12 +13,12 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,
 };
-use bazaar_service::{
+use bazaar_server::{
     Caller,
     backup::{ArchiveError, NullSink, Verified, read_archive},
 };
@@ -263,8 +263,8 @@ mod tests {
     use std::sync::Arc;
 
     use axum::{Router, body::Body, http::StatusCode, routing::get};
-    use bazaar_domain::{Address, api::Data, config::ReplicaConfig};
-    use bazaar_service::{
+    use bazaar_protocol::{Address, api::Data, config::ReplicaConfig};
+    use bazaar_server::{
         backup::{Archive, Manifest},
         storage::snapshot_dir::SnapshotDir,
     };

@@ -11,8 +11,8 @@ use std::{
 };
 
 use anyhow::{Result, anyhow, bail};
-use bazaar_domain::{Address, config::ClusterConfig};
-use bazaar_service::security::tls::Identity;
+use bazaar_protocol::{Address, config::ClusterConfig};
+use bazaar_server::security::tls::Identity;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

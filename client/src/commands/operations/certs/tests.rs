@@ -1,8 +1,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, anyhow};
-use bazaar_domain::config::TlsConfig;
-use bazaar_service::{
+use bazaar_protocol::config::TlsConfig;
+use bazaar_server::{
     Tls,
     security::tls::{Connector, Peer},
 };

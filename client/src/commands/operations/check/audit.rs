@@ -6,7 +6,8 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-use bazaar_domain::{IdempotencyKey, StockName, api::OrderView};
+use bazaar_protocol::api::OrderView;
+use bazaar_shop::{IdempotencyKey, StockName};
 
 use crate::{load::record::Records, output::verdicts::Row};
 
@@ -129,11 +130,10 @@ impl KeySet {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, IdempotencyKey, Quantity, Side};
-
-    use crate::load::record::Record;
+    use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side};
 
     use super::*;
+    use crate::load::record::Record;
 
     fn order(number: u64, side: Side, stock_version: u64) -> OrderView {
         OrderView {
@@ -144,7 +144,7 @@ mod tests {
             price: Cents::new(100).unwrap(),
             stock_version,
             transaction_number: None,
-            time: bazaar_domain::Timestamp::from_millis(0),
+            time: bazaar_shop::Timestamp::from_millis(0),
             reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
             account: None,

@@ -11,9 +11,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX, query::FindEvents};
+use audit::OrderAudit;
+use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX, query::FindEvents};
 use clap::Args;
 use futures::future::{join, join_all};
+use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 use tokio::time::Instant;
 
 use crate::{
@@ -29,8 +31,6 @@ use crate::{
         verdicts::{CheckReport, Row},
     },
 };
-use audit::OrderAudit;
-use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 
 /// How long to wait until all replicas have applied the same orders, and until all copies of the stocks agree.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,7 +74,7 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
         && let Some(current) = context.frontend.cluster_id().await
         && recorded != current
         // After a restore or a recovery, the records show which orders have survived.
-        && !current.starts_with(bazaar_domain::api::RESTORED_CLUSTER)
+        && !current.starts_with(bazaar_protocol::api::RESTORED_CLUSTER)
     {
         let details = format!("they belong to cluster {recorded}, but this is cluster {current}; start a new file");
         foreign = Some(Row::fail("records belong to this cluster", details));

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Result, anyhow};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{DigestView, admin::Finding},
 };

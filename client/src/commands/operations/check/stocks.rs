@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{
-    ReplicaId, StockName,
+use bazaar_protocol::{
+    ReplicaId,
     api::{StockView, admin::InventoryStock, events::EventView},
-    limits::STOCK_QUANTITY_MAX,
 };
+use bazaar_shop::{StockName, limits::STOCK_QUANTITY_MAX};
 
 use crate::output::{counted, verdicts::Row};
 
@@ -201,7 +201,7 @@ fn text(stock: Option<StockView>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::Cents;
+    use bazaar_shop::Cents;
     use serde_json::json;
 
     use super::*;
@@ -222,7 +222,7 @@ mod tests {
             open: true,
             removed: false,
             held: 0,
-            sellers: bazaar_domain::Sellers::Anyone,
+            sellers: bazaar_shop::Sellers::Anyone,
             max_per_account: None,
             max_quantity: None,
         }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use bazaar_protocol::{ReplicaId, config::ClusterConfig};
 use tokio::time::{Instant, sleep};
 
 use crate::{

@@ -3,12 +3,16 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result};
-use bazaar_domain::{KeyScope, config::ClusterConfig};
-use bazaar_service::security::auth::tokens::Permission;
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_server::security::auth::tokens::Permission;
+use bazaar_shop::KeyScope;
 
 use crate::{
     commands::operations::{
-        certs::{self, files, files::NewFile},
+        certs::{
+            self,
+            files::{self, NewFile},
+        },
         tokens,
     },
     local_cluster::credentials::{TOKEN_FILE, TOKENS_FILE, VARIABLES_FILE},

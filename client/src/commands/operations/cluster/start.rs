@@ -7,10 +7,12 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use bazaar_domain::{
-    Listing, ReplicaId, StockName,
+use bazaar_protocol::{
+    ReplicaId,
     config::{ClusterConfig, stocks_file::parse_stocks},
+    text::command_line,
 };
+use bazaar_shop::StockName;
 use clap::Args;
 use serde::Serialize;
 
@@ -244,6 +246,6 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     // Includes removed stocks, which were removed on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
-    let commands = unlisted.take(UNLISTED_SHOWN_MAX).map(Listing::command_line);
+    let commands = unlisted.take(UNLISTED_SHOWN_MAX).map(command_line);
     commands.map(|command| advice::command(command.trim_start_matches("bazaar "))).collect()
 }

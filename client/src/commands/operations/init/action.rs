@@ -1,6 +1,6 @@
 //! Decides what `bazaar init` does, from the responses of the replicas.
 
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{BootstrapPlan, BootstrapView, InitialMember, LOST_CLUSTER_ADVICE},
     config::ReplicaConfig,
@@ -122,7 +122,7 @@ fn new_plan(replicas: &[ReplicaConfig], answered: &[&BootstrapView]) -> Bootstra
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::config::ClusterConfig;
+    use bazaar_protocol::config::ClusterConfig;
 
     use super::*;
 

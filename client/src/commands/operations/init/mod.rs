@@ -6,7 +6,7 @@ mod action;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{ReplicaId, api::BootstrapStep};
+use bazaar_protocol::{ReplicaId, api::BootstrapStep};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;

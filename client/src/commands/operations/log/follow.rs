@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bazaar_domain::{ReplicaId, api::Health, status::raft_view::EntryView};
+use bazaar_protocol::{ReplicaId, api::Health, status::raft_view::EntryView};
 use serde::Serialize;
 
 use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};
 use crate::{
     api::admin::Replica,
     context::Context,
-    output::{Printer, exit::Failure, terminal, terminal::print_line},
+    output::{
+        Printer,
+        exit::Failure,
+        terminal::{self, print_line},
+    },
 };
 
 /// Pause when there are no new entries.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     status::raft_view::{EntryState, EntryView, LogPosition, StoppedEntry, StoppedLog},

@@ -1,6 +1,6 @@
 //! Log entries as text.
 
-use bazaar_domain::status::raft_view::{EntryState, EntryView};
+use bazaar_protocol::status::raft_view::{EntryState, EntryView};
 use serde_json::Value;
 
 use crate::output::{counted, table, table_text};

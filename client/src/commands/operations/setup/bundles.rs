@@ -8,11 +8,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, ReplicaConfig, stocks_file::parse_stocks},
 };
-use bazaar_service::{
+use bazaar_server::{
     process::start::{read_cluster_config, read_config_file},
     security::{auth::tokens::Tokens, tls::Identity},
 };

@@ -13,8 +13,9 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_domain::{Address, KeyScope};
-use bazaar_service::security::auth::tokens::Permission;
+use bazaar_protocol::Address;
+use bazaar_server::security::auth::tokens::Permission;
+use bazaar_shop::KeyScope;
 use clap::Args;
 use serde::Serialize;
 
@@ -22,12 +23,12 @@ use self::{
     bundles::{Bundle, CONFIG, Materials, OPERATOR, STOCKS, TOKENS},
     hosts::{Host, parse_network},
 };
-use super::certs::rotate::Step;
 use super::{
     certs::{
         AUTHORITY, AUTHORITY_KEY,
         files::{self, NewFile},
         issue::Issuer,
+        rotate::Step,
     },
     tokens::{self, NewArgs},
 };
@@ -215,7 +216,7 @@ impl Report for SetupReport {
 }
 
 fn quoted(path: &Path) -> String {
-    bazaar_domain::values::escape::shell_word(&path.to_string_lossy())
+    bazaar_protocol::text::shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]

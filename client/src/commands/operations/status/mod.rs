@@ -6,7 +6,7 @@ mod outage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ReplicaId,
     api::{Health, MemberView, Role, leases::HolderStatus},
     config::ClusterConfig,
@@ -392,7 +392,7 @@ pub(crate) async fn collect(
 
 /// Each warning once. Every replica repeats those of the frontends and the catalog.
 fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
-    let own = BTreeMap::from([("this command".to_owned(), bazaar_service::telemetry::warnings::all())]);
+    let own = BTreeMap::from([("this command".to_owned(), bazaar_server::telemetry::warnings::all())]);
     let heard = reports.iter().filter_map(|report| report.health.as_ref().ok()).flat_map(|health| &health.warnings);
     let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (process, texts) in heard.chain(&own) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{ErrorKind, api::LOST_CLUSTER_ADVICE, status::health::Blocker};
+use bazaar_protocol::{ErrorKind, api::LOST_CLUSTER_ADVICE, status::health::Blocker};
 
 use crate::output::exit::Failure;
 

@@ -1,12 +1,12 @@
 //! `bazaar orders --events`.
 
 use anyhow::Result;
-use bazaar_domain::{
+use bazaar_protocol::{
     api::{OrderView, events::EventView},
-    feed::{EventType, UnitChange},
     limits::PAGE_ORDERS_MAX,
     query::FindEvents,
 };
+use bazaar_shop::feed::{EventType, UnitChange};
 use serde::Serialize;
 
 use super::{LIMIT_DEFAULT, OrdersArgs};

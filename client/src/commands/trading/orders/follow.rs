@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use bazaar_domain::{
+use bazaar_protocol::{
     ClusterNumber,
     api::{OrderView, events::EventView},
 };

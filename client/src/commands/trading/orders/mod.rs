@@ -4,10 +4,11 @@ mod events;
 mod follow;
 
 use anyhow::{Result, bail};
-use bazaar_domain::{
-    AccountId, ClusterNumber, IdempotencyKey, StockName, Timestamp,
+use bazaar_protocol::{
+    ClusterNumber,
     api::{KeyOutcome, OrderView},
 };
+use bazaar_shop::{AccountId, IdempotencyKey, StockName, Timestamp};
 use clap::Args;
 use serde::Serialize;
 

@@ -9,17 +9,21 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{
-    Cents, ErrorKind, Listing, ListingChange, Reference, Stock, StockName,
+use bazaar_protocol::{
+    ErrorKind,
     api::StockView,
     config::{
         ReadConsistency,
         stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
+    text::command_line,
+};
+use bazaar_server::Caller;
+use bazaar_shop::{
+    Cents, Listing, ListingChange, Reference, Stock, StockName,
     inventory::decide_listing,
     operation::{QuantityChange, Since, Update},
 };
-use bazaar_service::Caller;
 use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
@@ -132,7 +136,7 @@ impl Report for ImportReport {
         }
         for &OtherPrice { name, price, price_in_file } in &self.other_prices {
             let reprice = Listing::new(fresh_key(), name, ListingChange::Reprice { price: price_in_file });
-            let command = reprice.command_line();
+            let command = command_line(&reprice);
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
         lines.extend(self.shortfalls.iter().map(|(name, units)| shortfall_text(*name, *units)));

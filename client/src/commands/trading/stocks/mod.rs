@@ -3,11 +3,15 @@
 mod import;
 
 use anyhow::Result;
-use bazaar_domain::{
-    Cents, ClusterNumber, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
+use bazaar_protocol::{
+    ClusterNumber,
     api::{StockView, stock_list::StockPage},
     config::stocks_file::{FIELDS, parse_maximum},
-    limits::{PAGE_STOCKS_MAX, STOCK_QUANTITY_MAX},
+    limits::PAGE_STOCKS_MAX,
+};
+use bazaar_shop::{
+    Cents, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
+    limits::STOCK_QUANTITY_MAX,
     operation::{QuantityChange, Update},
 };
 use clap::{ArgGroup, Args, Subcommand};

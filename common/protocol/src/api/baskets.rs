@@ -1,0 +1,233 @@
+//! The JSON bodies of baskets, returns and accounts.
+
+use bazaar_shop::{
+    basket::{Basket, BasketState, PricedLine},
+    operation::{BasketAction, Line, NewBasket, ReturnedLine},
+    values::{
+        AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
+        Total,
+    },
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::not_null;
+
+/// Trades that happen together or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketBody {
+    /// Decided in order, so lines with the same stock add up.
+    #[schema(min_items = 1, max_items = 2048)]
+    pub lines: Vec<LineBody>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    /// Your own text for the basket and its orders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    /// Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
+    pub hold_seconds: Option<u32>,
+}
+
+impl BasketBody {
+    pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
+        let Self { lines, account, reference, hold_seconds } = self;
+        let lines = lines.into_iter().map(Line::from).collect();
+        NewBasket { key, lines, account, is_account_implied: false, reference, hold_seconds }
+    }
+}
+
+/// A buy or a sell in a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Line)]
+pub struct LineBody {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
+}
+
+impl From<LineBody> for Line {
+    fn from(LineBody { name, side, quantity, limit_price, price }: LineBody) -> Self {
+        Self { name, side, quantity, limit_price, price }
+    }
+}
+
+/// A basket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Basket)]
+pub struct BasketView {
+    #[schema(minimum = 1)]
+    pub id: u64,
+    pub state: BasketState,
+    pub lines: Vec<PricedLineView>,
+    /// Buys minus sells.
+    pub total: Total,
+    /// One order number for each line; empty unless the basket is confirmed.
+    pub orders: Vec<u64>,
+    /// When the basket was made.
+    pub time: Timestamp,
+    /// The deadline for the confirmation, if the basket was made as a hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    /// The idempotency key that made the basket, or a placeholder if it was sent with another token.
+    pub key: IdempotencyKey,
+}
+
+impl BasketView {
+    /// Hides the key from clients that sent another token.
+    pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
+        let total = basket.total();
+        let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
+        let orders = first_order.map_or_else(Vec::new, |first| (first..).take(lines.len()).collect());
+        let lines = lines.into_iter().map(PricedLineView::from).collect();
+        Self { id, state, lines, total, orders, time, expires, account, reference, key: key.seen_by(scope, id) }
+    }
+}
+
+/// A page of open holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BasketPage {
+    /// The baskets, sorted by id.
+    pub data: Vec<BasketView>,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required)]
+    pub next_after: Option<u64>,
+}
+
+/// A return.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReturnBody {
+    /// Default: all that has not been returned yet.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub quantity: Option<Quantity>,
+    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub restock: Option<bool>,
+}
+
+/// A line of an accepted basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = PricedLine)]
+pub struct PricedLineView {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// The price per unit when these units were bought or first held.
+    pub price: Cents,
+}
+
+impl From<PricedLine> for PricedLineView {
+    fn from(PricedLine { name, side, quantity, price, has_own_price: _ }: PricedLine) -> Self {
+        Self { name, side, quantity, price }
+    }
+}
+
+/// The confirmation of a hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmBody {
+    /// What the customer has paid. If the basket has another total, the error is `basket_changed`, and the hold stays open.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub total: Option<Total>,
+}
+
+/// A change of a hold. It needs at least one field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketChangeBody {
+    /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
+    /// A price that a manager has set is not kept: send it again.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    pub lines: Option<Vec<LineBody>>,
+    /// The new deadline, counted from now.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
+    pub hold_seconds: Option<u32>,
+}
+
+impl From<BasketChangeBody> for BasketAction {
+    fn from(BasketChangeBody { lines, hold_seconds }: BasketChangeBody) -> Self {
+        Self::Change { lines: lines.map(|lines| lines.into_iter().map(Line::from).collect()), hold_seconds }
+    }
+}
+
+/// A return of lines of a basket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketReturnBody {
+    /// Default: all that has not been returned yet.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    pub lines: Option<Vec<ReturnedLine>>,
+    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub restock: Option<bool>,
+}
+
+/// The result of a return of a basket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BasketReturn {
+    /// The new orders, one sell for each returned line.
+    pub orders: Vec<u64>,
+    /// Minus the amount to refund.
+    pub total: Total,
+}
+
+impl BasketReturn {
+    /// From the fields of [`bazaar_shop::Outcome::Returned`].
+    pub fn new(first: u64, count: u64, total_cents: i128) -> Self {
+        Self { orders: (first..first + count).collect(), total: Total(total_cents) }
+    }
+}
+
+/// An account, with a page of its positions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AccountPage {
+    pub data: AccountView,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required)]
+    pub next_after: Option<StockName>,
+}
+
+/// An account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Account)]
+pub struct AccountView {
+    pub id: AccountId,
+    /// Sorted by name, without the stocks of which the account has nothing.
+    pub positions: Vec<PositionView>,
+}
+
+/// What an account has of one stock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Position)]
+pub struct PositionView {
+    pub name: StockName,
+    /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
+    pub quantity: i64,
+    /// What the account's open holds have reserved.
+    pub held: u64,
+}

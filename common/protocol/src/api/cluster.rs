@@ -1,0 +1,344 @@
+//! The JSON bodies that describe replicas, members and the leader.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{frontends, leases};
+use crate::ReplicaId;
+
+/// The role of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Leader,
+    Follower,
+    /// Replicates the log without a vote.
+    Learner,
+    Candidate,
+    /// Does not run Raft: its data directory is empty, or `problems` says why the replica cannot use it.
+    Joining,
+}
+
+/// The health of a replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Health {
+    /// The id of the replica.
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    pub role: Role,
+    /// The id of the current leader, or null if this replica knows none.
+    #[schema(value_type = Option<u64>, required, minimum = 1)]
+    pub leader: Option<ReplicaId>,
+    /// The current Raft term.
+    pub term: u64,
+    /// Whether the leader accepts trades, or a follower keeps up with a leader.
+    pub ready: bool,
+    /// On the leader: the age of the newest message that a quorum has acknowledged, in milliseconds.
+    #[schema(required)]
+    pub quorum_ack_age_ms: Option<u64>,
+    /// The index of the last log entry.
+    #[schema(required)]
+    pub last_log_index: Option<u64>,
+    /// The index of the last log entry known to be committed.
+    #[schema(required)]
+    pub committed: Option<u64>,
+    /// The index of the last log entry applied.
+    #[schema(required)]
+    pub applied: Option<u64>,
+    /// The number of orders that the replica stores.
+    pub orders: u64,
+    /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
+    pub cluster_version: u8,
+    /// The newest cluster version that the replica's program supports.
+    pub program_version: u8,
+    /// The catalog's connection to this replica; on the leader, also its lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<leases::HolderStatus>,
+    /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// Set if this replica is empty or outdated, and the catalog or a frontend expects another cluster at its address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_cluster_id: Option<String>,
+    /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<ServiceAddress>,
+    /// What this replica knows to be wrong with itself or with other replicas.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ReplicaProblem>,
+    /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that it hears.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<String, Vec<String>>,
+    /// On the leader: whether it refuses new writes because disks are nearly full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_space: bool,
+    /// Whether `bazaar cluster isolate` has cut this replica off from the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
+    /// How long the replica's disk needs for a sync, in whole milliseconds.
+    #[serde(default)]
+    pub sync_ms: u64,
+    /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
+    pub damaged_copies: usize,
+    /// The measured round trip to each other replica, by its id, in milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, f64>)]
+    pub round_trips_ms: BTreeMap<ReplicaId, f64>,
+    /// How long the replica has been running as a member, in milliseconds.
+    pub uptime_ms: u64,
+    /// The frontends that have connected to this replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub frontends: Vec<frontends::FrontendLink>,
+}
+
+impl Health {
+    /// A replica of this program that is not ready, and has neither a log nor a leader.
+    pub fn new(id: ReplicaId, role: Role) -> Self {
+        Self {
+            id,
+            role,
+            leader: None,
+            term: 0,
+            ready: false,
+            quorum_ack_age_ms: None,
+            last_log_index: None,
+            committed: None,
+            applied: None,
+            orders: 0,
+            cluster_version: bazaar_shop::version::NEWEST,
+            program_version: bazaar_shop::version::NEWEST,
+            catalog: None,
+            cluster_id: None,
+            expected_cluster_id: None,
+            voters: Vec::new(),
+            problems: Vec::new(),
+            warnings: BTreeMap::new(),
+            no_space: false,
+            isolated: false,
+            sync_ms: 0,
+            damaged_copies: 0,
+            round_trips_ms: BTreeMap::new(),
+            uptime_ms: 0,
+            frontends: Vec::new(),
+        }
+    }
+
+    /// Whether the replica has a new data directory, and waits until an operator adds it to a cluster.
+    pub fn has_no_data(&self) -> bool {
+        self.role == Role::Joining && self.problems.is_empty()
+    }
+
+    /// Whether the replica has data that it cannot trust.
+    pub fn is_damaged(&self) -> bool {
+        self.role == Role::Joining && !self.problems.is_empty()
+    }
+
+    /// The role in one word, or `damaged`.
+    pub fn role_name(&self) -> String {
+        if self.is_damaged() { "damaged".into() } else { format!("{:?}", self.role).to_lowercase() }
+    }
+}
+
+/// Why the cluster cannot rely on a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaProblem {
+    /// The id of that replica.
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    /// The problem as a sentence for people.
+    pub problem: String,
+}
+
+/// The service address of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceAddress {
+    /// The id of the replica.
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    /// The address of the service listener, as `host:port`.
+    pub service: String,
+}
+
+/// One step of a membership change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+pub enum MemberChange {
+    /// Adds a replica with the role `joining` as a learner. Learners replicate the log and do not vote.
+    Add {
+        /// The id of the new replica.
+        #[schema(value_type = u64)]
+        id: ReplicaId,
+        /// The address of the service listener, as `host:port`.
+        service: String,
+        /// The address of the Raft listener, as `host:port`.
+        peers: String,
+        /// The address of the admin listener, as `host:port`.
+        admin: String,
+    },
+    /// Gives a vote to a learner that has caught up. Removes the previous member with the same id.
+    Promote {
+        /// The id of the learner.
+        #[schema(value_type = u64)]
+        id: ReplicaId,
+    },
+    /// Changes nothing. Succeeds if a majority of the voters works without this one, so that it may stop.
+    CheckStop {
+        /// The id of the member.
+        #[schema(value_type = u64)]
+        id: ReplicaId,
+    },
+    /// Removes a member.
+    Remove {
+        /// The id of the member.
+        #[schema(value_type = u64)]
+        id: ReplicaId,
+    },
+}
+
+/// The members of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Members {
+    /// The id of the current leader, or null if this replica knows none.
+    #[schema(value_type = Option<u64>, required, minimum = 1)]
+    pub leader: Option<ReplicaId>,
+    pub members: Vec<MemberView>,
+}
+
+/// A member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberView {
+    /// The id of the replica.
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    /// The incarnation of the replica: a random number that identifies its data directory, or 0 after `--bootstrap`.
+    pub incarnation: u64,
+    /// Whether the member votes. Members without a vote are learners.
+    pub voter: bool,
+    /// The address of the service listener, as `host:port`.
+    pub service: String,
+    /// The address of the Raft listener, as `host:port`.
+    pub peers: String,
+    /// The address of the admin listener, as `host:port`.
+    pub admin: String,
+    /// The number of log entries that the member is behind. Only the leader knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// How long the member has been behind, in milliseconds. Only the leader knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_ms: Option<u64>,
+    /// Why the leader cannot reach the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// An initial member of a new cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InitialMember {
+    /// The id of the replica.
+    #[schema(value_type = u64)]
+    pub id: ReplicaId,
+    /// The incarnation of the replica, which identifies its data directory.
+    pub incarnation: u64,
+    /// The address of the service listener, as `host:port`.
+    pub service: String,
+    /// The address of the Raft listener, as `host:port`.
+    pub peers: String,
+    /// The address of the admin listener, as `host:port`.
+    pub admin: String,
+}
+
+/// The id and the initial members of a new cluster (ADR 0010).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BootstrapPlan {
+    /// The id of the cluster.
+    pub cluster_id: String,
+    /// The initial members.
+    pub members: Vec<InitialMember>,
+}
+
+impl BootstrapPlan {
+    /// Whether the plan includes this incarnation of the replica.
+    pub fn names(&self, id: ReplicaId, incarnation: u64) -> bool {
+        self.members.iter().any(|member| (member.id, member.incarnation) == (id, incarnation))
+    }
+}
+
+/// A step of the bootstrap: `POST /admin/bootstrap` on the admin listener of each replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "step")]
+pub enum BootstrapStep {
+    /// Stores the plan durably. A replica that has stored another plan rejects it.
+    Prepare(BootstrapPlan),
+    /// Starts the cluster, after every member has stored the plan.
+    Begin(BootstrapPlan),
+}
+
+/// The bootstrap state of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BootstrapView {
+    /// The id of the replica.
+    #[schema(value_type = u64)]
+    pub id: ReplicaId,
+    /// The incarnation of the replica, which identifies its data directory.
+    pub incarnation: u64,
+    /// The id of its cluster, or null if it has not joined one.
+    #[schema(required)]
+    pub cluster_id: Option<String>,
+    /// The plan that the replica has stored, until the cluster starts.
+    #[schema(required)]
+    pub prepared: Option<BootstrapPlan>,
+    /// A cluster that the catalog or a frontend expects at this replica's address. No new one is created meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_cluster_id: Option<String>,
+    /// Whether the catalog has called in the last seconds, and so has said which cluster it expects.
+    pub hears_catalog: bool,
+}
+
+/// The prefix of the ids of clusters restored from a backup. Order numbers and versions issued after the backup can refer
+/// to different orders there.
+pub const RESTORED_CLUSTER: &str = "restored-";
+
+/// Whether an operator has restored or recovered `cluster` after `other` was created.
+pub fn is_restored_after(cluster: &str, other: &str) -> bool {
+    cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
+}
+
+/// What to do if the replicas lack the data of a cluster that another process remembers.
+pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
+     cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
+
+/// The current leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Leader)]
+pub struct LeaderView {
+    /// The id of the leader.
+    #[schema(value_type = u64, minimum = 1)]
+    pub leader: ReplicaId,
+    /// The address of its service listener, as `host:port`.
+    pub address: String,
+    /// The current Raft term.
+    pub term: u64,
+    /// Whether the leader accepts trades.
+    pub ready: bool,
+    /// The age of the newest message that a quorum has acknowledged, in milliseconds.
+    #[schema(required)]
+    pub quorum_ack_age_ms: Option<u64>,
+    /// The id of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+}
+
+/// The digest of a replica's orders.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DigestView {
+    /// The last order that the digest covers.
+    pub number: u64,
+    /// The digest in hexadecimal.
+    pub digest: String,
+    /// The number of orders that the replica stores.
+    pub orders: u64,
+}

@@ -1,0 +1,80 @@
+//! Order numbers and stock versions, with the cluster that issued them (ADR 0016).
+
+use std::{fmt, str::FromStr, sync::Arc};
+
+use bazaar_shop::values::InvalidValue;
+
+use crate::api::RESTORED_CLUSTER;
+
+/// Replaces a required version of another cluster. Versions start at 1, so the leader rejects the operation.
+pub const NO_VERSION: u64 = 0;
+
+/// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
+/// another price. Written `7@CLUSTER`, or `7` if the cluster is unknown.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterNumber {
+    pub number: u64,
+    pub cluster: Option<Arc<str>>,
+}
+
+impl ClusterNumber {
+    /// The `ETag` of a stock with this version.
+    pub fn etag(&self) -> String {
+        format!("\"{self}\"")
+    }
+}
+
+/// Whether the `current` cluster can take a client's number as one of its own. `named` is the cluster that the client
+/// sent with the number. Without one, a restored cluster must assume that the number is from before the restore.
+pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
+    match named {
+        Some(_) => named == current,
+        None => !current.is_some_and(|cluster| cluster.starts_with(RESTORED_CLUSTER)),
+    }
+}
+
+/// Whether the id of a cluster can be sent in a header.
+pub fn is_cluster_id(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+impl FromStr for ClusterNumber {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let (number, cluster) = match text.split_once('@') {
+            Some((number, cluster)) => (number, Some(cluster)),
+            None => (text, None),
+        };
+        // `u64::parse` accepts a leading '+'.
+        let is_valid = number.bytes().all(|byte| byte.is_ascii_digit()) && cluster.is_none_or(is_cluster_id);
+        match number.parse() {
+            Ok(number) if is_valid => Ok(Self { number, cluster: cluster.map(Arc::from) }),
+            _ => Err(InvalidValue("give a whole number, or NUMBER@CLUSTER".into())),
+        }
+    }
+}
+
+impl fmt::Display for ClusterNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.cluster {
+            Some(cluster) => write!(f, "{}@{cluster}", self.number),
+            None => write!(f, "{}", self.number),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_are_parsed_with_and_without_a_cluster() {
+        for text in ["7", "0@a@b"] {
+            assert_eq!(text.parse::<ClusterNumber>().unwrap().to_string(), text);
+        }
+        for malformed in ["", "@c", "1@", "1@a b", "1@a\nb", "+1", "-1", "x@c", "1.0", "18446744073709551616@c"] {
+            assert!(malformed.parse::<ClusterNumber>().is_err(), "{malformed}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The JSON bodies of the feed.
+
+use bazaar_shop::{
+    feed::{Event, EventType, UnitChange},
+    values::{AccountId, KeyScope, Reference, Timestamp},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{OrderView, admin::InventoryStock};
+
+/// A change of stocks or of a hold. Events never change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Event)]
+pub struct EventView {
+    /// 1, 2, 3, … without gaps.
+    #[schema(minimum = 1)]
+    pub number: u64,
+    pub time: Timestamp,
+    #[serde(rename = "type")]
+    pub kind: EventType,
+    /// The name of the token that has made the change. Bound tokens and anonymous readers see no other names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    /// The id of the basket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basket: Option<u64>,
+    /// The deadline of the hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    /// One for each stock that the event is about.
+    pub changes: Vec<UnitChange>,
+    /// For the type `order`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<OrderView>,
+    /// For the type `stock_changed`: the stock afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stock: Option<InventoryStock>,
+}
+
+impl EventView {
+    /// For a reader whose token is called `scope`. `sees_all` says that it may read all accounts.
+    pub fn seen_by(event: &Event, scope: Option<&KeyScope>, sees_all: bool) -> Self {
+        let token = event.token().filter(|token| sees_all || scope.is_some_and(|own| own.as_str() == *token));
+        let common = Self {
+            number: event.number(),
+            time: event.time(),
+            kind: EventType::Order,
+            token: token.map(str::to_owned),
+            reference: None,
+            account: event.account().cloned(),
+            basket: None,
+            expires: None,
+            changes: event.changes(),
+            order: None,
+            stock: None,
+        };
+        match event {
+            Event::Order(order) => Self {
+                reference: order.reference.clone(),
+                basket: order.basket,
+                order: Some(OrderView::in_event(order, scope)),
+                ..common
+            },
+            Event::Other(other) => Self {
+                kind: other.kind,
+                // That of a manager is not for the public.
+                reference: if sees_all || other.stock.is_none() { other.reference.clone() } else { None },
+                basket: other.basket,
+                expires: other.expires,
+                stock: other.stock.as_ref().map(InventoryStock::from),
+                ..common
+            },
+        }
+    }
+}
+
+/// A page of events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EventPage {
+    /// The events, sorted by number.
+    pub data: Vec<EventView>,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required)]
+    pub next_after: Option<u64>,
+}

@@ -1,0 +1,182 @@
+//! `POST /admin/stocks`, which the catalog and the frontends both serve: its body, and how the leader's decision becomes
+//! its result. The change goes through the order log like a trade.
+
+use std::sync::Arc;
+
+use bazaar_shop::{
+    Cents, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
+    limits::STOCK_QUANTITY_MAX,
+    operation::{QuantityChange, Since, Update},
+    order::{Decision, Outcome},
+};
+use serde::{Deserialize, Deserializer};
+
+use super::{
+    admin::ListingReceipt,
+    cluster_number::{NO_VERSION, is_own},
+    not_null,
+};
+use crate::{ApiError, ErrorKind};
+
+/// The reasons for which the leader rejects a change.
+pub const LISTING_ERRORS: [ErrorKind; 8] = [
+    ErrorKind::StockNotFound,
+    ErrorKind::QuantityLimit,
+    ErrorKind::AlreadyListed,
+    ErrorKind::TooManyStocks,
+    ErrorKind::KeyReused,
+    ErrorKind::InsufficientQuantity,
+    ErrorKind::StockChanged,
+    ErrorKind::StockHeld,
+];
+
+/// The way from a process to the order leader.
+pub trait Leader: Sync {
+    fn cluster(&self) -> impl Future<Output = Result<Arc<str>, ApiError>> + Send;
+
+    fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Action {
+    List,
+    Reprice,
+    Restock,
+    Remove,
+    Lower,
+    Set,
+}
+
+/// A [`crate::api::admin::ListingRequest`] with the fields of all actions, so that an error can say which ones its action needs.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListingBody {
+    pub key: Option<IdempotencyKey>,
+    pub name: StockName,
+    action: Action,
+    price: Option<Cents>,
+    quantity: Option<u64>,
+    #[serde(default, deserialize_with = "nullable")]
+    max_quantity: Option<Option<u64>>,
+    sellers: Option<Sellers>,
+    #[serde(default, deserialize_with = "nullable")]
+    max_per_account: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "not_null")]
+    version: Option<u64>,
+    on_hand: Option<u64>,
+    #[serde(default, deserialize_with = "not_null")]
+    since: Option<Since>,
+    open: Option<bool>,
+    pub reference: Option<Reference>,
+}
+
+/// Tells null, which becomes `Some(None)`, from a missing field.
+fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+impl ListingBody {
+    /// # Errors
+    /// `invalid_request` if the fields do not fit the action.
+    pub fn change(&self) -> Result<ListingChange, ApiError> {
+        let Self {
+            action, price, quantity, max_quantity, sellers, max_per_account, version, on_hand, since, open, ..
+        } = *self;
+        if action != Action::Set && (on_hand.is_some() || open.is_some()) {
+            return Err(ApiError::invalid("only the action 'set' takes on_hand and open"));
+        }
+        let max = max_quantity.flatten();
+        let max_each = max_per_account.flatten();
+        if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
+            let message = format!("max_quantity and max_per_account must be null or from 1 to {STOCK_QUANTITY_MAX}");
+            return Err(ApiError::invalid(message));
+        }
+        let has_rules = max.is_some() || max_each.is_some() || sellers.is_some();
+        let set = match (quantity, on_hand) {
+            (Some(_), Some(_)) => return Err(ApiError::invalid("send on_hand or quantity, not both")),
+            (None, Some(on_hand)) => Some(QuantityChange::Count { on_hand, since }),
+            _ if since.is_some() => return Err(ApiError::invalid("since needs on_hand")),
+            (quantity, None) => quantity.map(QuantityChange::Available),
+        };
+        let values = Update { price, quantity: set, max_quantity, sellers, max_per_account, open, version: None };
+        match (action, price, quantity, version) {
+            (Action::List, Some(price), Some(quantity), None) => {
+                self.name.check_listable()?;
+                let sellers = sellers.unwrap_or_default();
+                Ok(ListingChange::List { price, quantity, max_quantity: max, sellers, max_per_account: max_each })
+            }
+            (Action::Reprice, Some(price), None, None) if !has_rules => Ok(ListingChange::Reprice { price }),
+            (Action::Restock, None, Some(quantity @ 1..), None) if !has_rules => {
+                Ok(ListingChange::Restock { quantity })
+            }
+            (Action::Remove, None, None, None) if !has_rules => Ok(ListingChange::Remove),
+            (Action::Lower, None, Some(by @ 1..), _) if !has_rules => Ok(ListingChange::Update(Update {
+                quantity: Some(QuantityChange::Lower(by)),
+                version,
+                ..Update::default()
+            })),
+            (Action::Set, ..) if values != Update::default() => Ok(ListingChange::Update(Update { version, ..values })),
+            _ => Err(ApiError::invalid(match action {
+                Action::List => "the action 'list' needs price and quantity, and accepts no version",
+                Action::Reprice => "the action 'reprice' needs price and no other value",
+                Action::Restock => "the action 'restock' needs a quantity of at least 1 and no other value",
+                Action::Remove => "the action 'remove' needs no other value",
+                Action::Lower => "the action 'lower' needs a quantity of at least 1 and no other value but version",
+                Action::Set => {
+                    "the action 'set' needs price, on_hand, quantity, open, max_quantity, sellers or max_per_account"
+                }
+            })),
+        }
+    }
+}
+
+/// Whether the key had been decided before, and the result.
+pub type Decided = (bool, Result<ListingReceipt, ApiError>);
+
+/// Submits a change. `named` is the cluster from which the client has the version that it requires (ADR 0016).
+pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
+    let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
+    let ListingChange::Update(
+        update @ (Update { version: Some(_), .. }
+        | Update { quantity: Some(QuantityChange::Count { since: Some(_), .. }), .. }),
+    ) = listing.change
+    else {
+        return submit(listing).await;
+    };
+    let current = leader.cluster().await?;
+    if is_own(named, Some(&current)) {
+        return submit(listing).await;
+    }
+    let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
+    match submit(Listing { change, ..listing.clone() }).await? {
+        // The key already has an outcome, so the original change cannot be applied now. But if it was decided before the
+        // backup, its retry must get the first result.
+        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(listing).await,
+        // The usual message could name the very version that the client has sent.
+        (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
+            let message = format!(
+                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
+                 cluster in X-Cluster-Id or with --if-version VERSION@{current}"
+            );
+            Ok((is_replay, Err(ApiError { message, ..error })))
+        }
+        decided => Ok(decided),
+    }
+}
+
+fn listing_answer(name: StockName, decision: Decision) -> Decided {
+    let result = match decision.outcome() {
+        Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),
+        Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
+        // The key belongs to another operation.
+        _ => Err(listing_key_reused()),
+    };
+    (decision.is_replay(), result)
+}
+
+fn listing_key_reused() -> ApiError {
+    let mut error = ApiError::key_reused();
+    error.message = "the idempotency key belongs to another request; use a new key for this change".into();
+    error
+}

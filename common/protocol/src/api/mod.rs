@@ -1,0 +1,407 @@
+//! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
+
+pub mod admin;
+pub mod baskets;
+mod cluster;
+pub mod cluster_number;
+pub mod events;
+pub mod frontends;
+pub mod leases;
+pub mod listings;
+pub mod schemas;
+pub mod stock_list;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+pub use self::cluster::*;
+use bazaar_shop::{
+    inventory::Stock,
+    operation::{Sellers, Trade},
+    order::{Decision, Order, Outcome},
+    values::{
+        AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
+    },
+};
+
+use crate::{
+    error::{ApiError, LineError},
+    query::ReadOrder,
+};
+
+/// The response to a successful request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Data<T> {
+    pub data: T,
+}
+
+/// The response to a failed request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = ErrorResponse)]
+pub struct ErrorBody {
+    pub error: ApiError,
+}
+
+/// A stock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Stock)]
+pub struct StockView {
+    pub name: StockName,
+    /// The price per unit.
+    pub price: Cents,
+    /// The quantity available to buy: `on_hand` minus `held`, and never below 0.
+    #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
+    pub quantity: u64,
+    /// The units that exist and are not sold. Held units count; sold ones do not, even before they are shipped.
+    #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
+    pub on_hand: u64,
+    /// A stock that is not open takes no buys, sells or new holds.
+    pub open: bool,
+    /// The total quantity bought and sold. It stops counting at its maximum; trading continues.
+    #[schema(maximum = 1_000_000_000_000_000_u64, example = 0)]
+    pub trade_volume: u64,
+    /// Increases by one with each order, each listing change, and each line of a hold that begins or ends.
+    #[schema(minimum = 1, example = 1)]
+    pub version: u64,
+    /// The quantity that open holds have reserved. After a count, it can exceed `on_hand`.
+    pub held: u64,
+    pub sellers: Sellers,
+    /// Sells and changes of the stock cannot raise `on_hand` above this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_quantity: Option<u64>,
+    /// The most that one account may own and hold together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_per_account: Option<u64>,
+}
+
+impl From<&Stock> for StockView {
+    fn from(stock: &Stock) -> Self {
+        Self {
+            name: stock.name,
+            price: stock.price,
+            quantity: stock.quantity(),
+            on_hand: stock.on_hand,
+            open: stock.is_open,
+            trade_volume: stock.trade_volume,
+            version: stock.version,
+            held: stock.held,
+            sellers: stock.sellers,
+            max_quantity: stock.max_quantity,
+            max_per_account: stock.max_per_account,
+        }
+    }
+}
+
+/// The query of a lookup.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct LookupQuery {
+    /// `stale` accepts a possibly old value, marked by the header `X-Consistency`, if no current one is available.
+    #[param(inline)]
+    pub consistency: Option<Consistency>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    Stale,
+}
+
+/// A trade.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TradeBody {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
+    /// Your own text for the order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    /// The account that buys or sells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+}
+
+impl TradeBody {
+    /// A trade at any price.
+    pub fn new(name: StockName, side: Side, quantity: Quantity) -> Self {
+        Self { name, side, quantity, limit_price: None, price: None, reference: None, account: None }
+    }
+
+    /// `stock_version` is the version that the stock must have.
+    pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
+        let Self { name, side, quantity, limit_price, price, reference, account } = self;
+        Trade {
+            key,
+            name,
+            side,
+            quantity,
+            limit_price,
+            price,
+            stock_version,
+            reference,
+            account,
+            is_account_implied: false,
+            legacy_side: None,
+        }
+    }
+}
+
+/// A trade with its idempotency key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeyedTradeBody {
+    /// Ensures that the trade happens at most once, even if the client sends it again.
+    pub key: IdempotencyKey,
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
+    /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
+    pub stock_version: Option<u64>,
+    /// Your own text for the order.
+    pub reference: Option<Reference>,
+    /// The account that buys or sells.
+    pub account: Option<AccountId>,
+}
+
+impl From<KeyedTradeBody> for Trade {
+    fn from(body: KeyedTradeBody) -> Self {
+        let KeyedTradeBody { key, name, side, quantity, limit_price, price, stock_version, reference, account } = body;
+        TradeBody { name, side, quantity, limit_price, price, reference, account }.with_key(key, stock_version)
+    }
+}
+
+/// Rejects null, which would silently remove a limit. JavaScript writes `NaN` as null, so null is likely a mistake.
+pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let value = Option::deserialize(deserializer)?;
+    value
+        .map(Some)
+        .ok_or_else(|| serde::de::Error::custom("null is not allowed here; send a value, or leave the field out"))
+}
+
+/// A batch of trades.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TradeBatchBody {
+    #[schema(min_items = 1, max_items = 8192)]
+    pub orders: Vec<KeyedTradeBody>,
+}
+
+/// An accepted trade in a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TradeReceipt {
+    /// The order number.
+    #[schema(minimum = 1, example = 7)]
+    pub transaction_number: u64,
+    /// The stock's version after the trade.
+    #[schema(minimum = 1, example = 12)]
+    pub stock_version: u64,
+}
+
+/// The result of one trade in a batch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged)]
+pub enum BatchResult {
+    Accepted(TradeReceipt),
+    /// A rejected trade, or one with an unknown outcome.
+    Failed(ErrorBody),
+}
+
+impl From<Result<TradeReceipt, ApiError>> for BatchResult {
+    fn from(result: Result<TradeReceipt, ApiError>) -> Self {
+        match result {
+            Ok(receipt) => Self::Accepted(receipt),
+            Err(error) => Self::Failed(ErrorBody { error }),
+        }
+    }
+}
+
+/// Whether the decision is a replay of an earlier one, and the result for the client.
+pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
+    let result = match decision.outcome() {
+        None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(true)),
+        Some(Outcome::Accepted { number, stock_version }) => {
+            Ok(TradeReceipt { transaction_number: number, stock_version })
+        }
+        Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
+        // The key belongs to another operation.
+        _ => Err(ApiError::key_reused()),
+    };
+    (decision.is_replay(), result)
+}
+
+/// An order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Order)]
+pub struct OrderView {
+    /// Equal to `number`; only in the response to a trade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, example = 7)]
+    pub transaction_number: Option<u64>,
+    #[schema(minimum = 1, example = 7)]
+    pub number: u64,
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// The price per unit at the time of the trade.
+    pub price: Cents,
+    /// The stock's version after this order.
+    #[schema(minimum = 1, example = 12)]
+    pub stock_version: u64,
+    /// When the leader received the trade.
+    pub time: Timestamp,
+    /// The reference that the client sent with the trade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    /// The id of the basket of which the order is a line. All its orders have the same key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basket: Option<u64>,
+    /// The number of the buy that this sell returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returns: Option<u64>,
+    /// For a return: whether its units were added to the stock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restock: Option<bool>,
+    /// For a buy: how much of it has been returned so far. Events leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned: Option<u64>,
+    /// The idempotency key, or a placeholder if the trade was sent with another token.
+    pub key: IdempotencyKey,
+}
+
+impl From<&ReadOrder> for OrderView {
+    fn from(order: &ReadOrder) -> Self {
+        Self::seen_by(order, None)
+    }
+}
+
+impl OrderView {
+    /// Hides the key from clients that sent another token.
+    pub fn seen_by(order: &ReadOrder, scope: Option<&KeyScope>) -> Self {
+        Self { returned: (order.side == Side::Buy).then_some(order.returned), ..Self::in_event(order, scope) }
+    }
+
+    /// Like [`Self::seen_by`], but without `returned`, because an event never changes.
+    pub fn in_event(order: &Order, scope: Option<&KeyScope>) -> Self {
+        Self {
+            transaction_number: None,
+            number: order.number,
+            name: order.name,
+            side: order.side,
+            quantity: order.quantity,
+            price: order.price,
+            stock_version: order.stock_version,
+            time: order.time,
+            reference: order.reference.clone(),
+            account: order.account.clone(),
+            basket: order.basket,
+            returns: order.returns,
+            restock: order.returns.map(|_| order.restock),
+            returned: None,
+            key: order.key.seen_by(scope, order.number),
+        }
+    }
+}
+
+/// A page of orders.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OrderPage {
+    /// The orders, sorted by number.
+    #[schema(max_items = 1000)]
+    pub data: Vec<OrderView>,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required, minimum = 1)]
+    pub next_after: Option<u64>,
+    /// With `order=desc`: the value of `before` for the next page, or null on the last page.
+    #[schema(minimum = 1)]
+    pub next_before: Option<u64>,
+}
+
+/// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum KeyOutcome {
+    Order(OrderView),
+    /// The basket that the request made, confirmed or cancelled, as it is now.
+    Basket {
+        basket: baskets::BasketView,
+    },
+    Returned(baskets::BasketReturn),
+    Rejected {
+        rejection: RejectionView,
+    },
+    /// A listing change, with the stock's version after it.
+    Listed {
+        stock_version: u64,
+    },
+}
+
+// The derived form of an untagged enum cannot read the exact total of a basket.
+impl<'de> Deserialize<'de> for KeyOutcome {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Fields {
+            basket: Option<baskets::BasketView>,
+            rejection: Option<RejectionView>,
+            orders: Option<Vec<u64>>,
+            number: Option<u64>,
+            stock_version: Option<u64>,
+        }
+        let text = Box::<serde_json::value::RawValue>::deserialize(deserializer)?;
+        match serde_json::from_str(text.get()) {
+            Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),
+            Ok(Fields { rejection: Some(rejection), .. }) => Ok(Self::Rejected { rejection }),
+            Ok(Fields { orders: Some(_), .. }) => {
+                serde_json::from_str(text.get()).map(Self::Returned).map_err(serde::de::Error::custom)
+            }
+            Ok(Fields { number: None, stock_version: Some(stock_version), .. }) => Ok(Self::Listed { stock_version }),
+            _ => serde_json::from_str(text.get()).map(Self::Order).map_err(serde::de::Error::custom),
+        }
+    }
+}
+
+/// The reason why a trade was rejected. A retry with the same key gets the same rejection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Rejection)]
+pub struct RejectionView {
+    /// The kind of the error.
+    #[schema(value_type = crate::ErrorKind)]
+    pub kind: String,
+    pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub available: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Cents>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lines: Vec<LineError>,
+}
+
+impl<E: Into<ApiError>> From<E> for RejectionView {
+    fn from(rejection: E) -> Self {
+        let ApiError { kind, message, available, price, lines, .. } = rejection.into();
+        Self { kind: kind.as_str().into(), message, available, price, lines }
+    }
+}

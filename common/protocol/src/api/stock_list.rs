@@ -1,0 +1,154 @@
+//! `GET /stocks`, which the frontend and the catalog both serve.
+
+use std::ops::Bound;
+
+use bazaar_shop::{
+    inventory::Stock,
+    limits::STOCK_NAME_BYTES_MAX,
+    values::{InvalidValue, StockName},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::{
+    api::StockView,
+    limits::{PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
+    text::url_encoded,
+};
+
+/// Stocks in the order of their names.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = StockPage)]
+pub struct StockList {
+    pub data: Vec<StockView>,
+    /// Only in a page: the `after` of the next page, or null if this is the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<StockName>)]
+    pub next_after: Option<Option<StockName>>,
+}
+
+impl StockList {
+    /// All of the stocks that are not removed.
+    pub fn all<'a>(stocks: impl Iterator<Item = &'a Stock>) -> Self {
+        Self { data: stocks.filter(|stock| stock.is_listed()).map(StockView::from).collect(), next_after: None }
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct StockPageQuery {
+    /// The page begins after this name, or at the first one if this is empty.
+    #[param(pattern = "^([A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*)?$", max_length = 64)]
+    after: Option<String>,
+    /// The most stocks in the page; 100 if only `after` or `prefix` is given.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// Only names that begin with this text. Case matters.
+    #[param(max_length = 64)]
+    prefix: Option<String>,
+}
+
+impl StockPageQuery {
+    /// `None` without any of the parameters, which asks for all stocks.
+    pub fn page(self) -> Result<Option<StockPage>, InvalidValue> {
+        if let Self { after: None, limit: None, prefix: None } = self {
+            return Ok(None);
+        }
+        let after = self.after.filter(|after| !after.is_empty()).map(|after| StockName::new(&after));
+        let after = after.transpose().map_err(|invalid| InvalidValue(format!("after: {invalid}")))?;
+        let limit = self.limit.unwrap_or(PAGE_STOCKS_DEFAULT);
+        let prefix = self.prefix.unwrap_or_default();
+        if !(1..=PAGE_STOCKS_MAX).contains(&limit) {
+            return Err(InvalidValue(format!("limit: expected 1 to {PAGE_STOCKS_MAX}, got {limit}")));
+        }
+        if prefix.chars().count() > STOCK_NAME_BYTES_MAX {
+            return Err(InvalidValue(format!("prefix: expected at most {STOCK_NAME_BYTES_MAX} characters")));
+        }
+        Ok(Some(StockPage { after, limit, prefix }))
+    }
+}
+
+/// A validated [`StockPageQuery`].
+#[derive(Debug)]
+pub struct StockPage {
+    pub after: Option<StockName>,
+    pub limit: usize,
+    pub prefix: String,
+}
+
+impl StockPage {
+    /// Where the page begins among all names.
+    pub fn start(&self) -> Bound<StockName> {
+        // If the prefix is not a name, then either all names or none begin with it.
+        let stem = StockName::new(self.prefix.trim_end_matches(' ')).ok();
+        match stem.filter(|_| self.after < stem) {
+            None => self.after.map_or(Bound::Unbounded, Bound::Excluded),
+            // A space sorts before all other characters, so the names that continue with one directly follow the stem.
+            Some(stem) if self.prefix.ends_with(' ') => Bound::Excluded(stem),
+            Some(stem) => Bound::Included(stem),
+        }
+    }
+
+    /// Takes the page from the stocks that begin at [`Self::start`], and one more to learn whether it is the last.
+    pub fn select<'a>(&self, stocks: impl Iterator<Item = &'a Stock>) -> StockList {
+        let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
+        let mut rest = matching.filter(|stock| stock.is_listed());
+        let data: Vec<StockView> = rest.by_ref().take(self.limit).map(StockView::from).collect();
+        StockList { next_after: Some(rest.next().and(data.last()).map(|last| last.name)), data }
+    }
+
+    /// The path and the query that request this page.
+    pub fn path(&self) -> String {
+        let after = url_encoded(self.after.as_ref().map_or("", StockName::as_str));
+        format!("/stocks?after={after}&limit={}&prefix={}", self.limit, url_encoded(&self.prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bazaar_shop::{Cents, codec, limits::*};
+    use proptest::{collection::btree_map, prelude::*};
+
+    use super::*;
+    use crate::limits::INTERNAL_BODY_BYTES_MAX;
+
+    #[test]
+    fn the_largest_inventory_fits_an_internal_message() {
+        let name = "N".repeat(STOCK_NAME_BYTES_MAX).parse().unwrap();
+        let max = STOCK_QUANTITY_MAX;
+        let plain = Stock::new(name, Cents::new(PRICE_CENTS_MAX).unwrap(), max);
+        let stock = Stock {
+            trade_volume: max,
+            version: u64::MAX,
+            held: max,
+            max_quantity: Some(max),
+            max_per_account: Some(max),
+            ..plain
+        };
+        assert!(codec::encode(&stock).len() * STOCKS_MAX < INTERNAL_BODY_BYTES_MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn pages_contain_exactly_the_listed_stocks_with_the_prefix(
+            names in btree_map("[A ./]{1,4}", any::<bool>(), 0..200), prefix in "[A ./#]{0,3}", limit in 1..4_usize,
+        ) {
+            let stock = |(name, is_removed): (String, bool)| {
+                let name = StockName::new(&name).ok()?;
+                Some((name, Stock { is_removed, ..Stock::new(name, Cents::new(1).unwrap(), 1) }))
+            };
+            let stocks: BTreeMap<_, _> = names.into_iter().filter_map(stock).collect();
+            let expected = StockList::all(stocks.values().filter(|stock| stock.name.as_str().starts_with(&prefix)));
+            let mut page = StockPage { after: None, limit, prefix };
+            let mut found = Vec::new();
+            for _ in 0..expected.data.len().div_ceil(limit).max(1) {
+                let list = page.select(stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock));
+                found.extend(list.data);
+                page.after = list.next_after.unwrap();
+            }
+            prop_assert_eq!((found, page.after), (expected.data, None));
+        }
+    }
+}

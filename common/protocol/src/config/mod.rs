@@ -1,0 +1,386 @@
+//! The configuration file `cluster.toml`.
+
+pub mod address;
+pub mod stocks_file;
+
+use std::{collections::HashMap, net::SocketAddr, str::FromStr, time::Duration};
+
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{
+    ReplicaId,
+    config::address::Address,
+    error::{SOCKET_ADDRESS, explain_serde},
+    monotonic_time::with_margin,
+};
+
+/// One line that names the wrong setting. Callers add the name of the file.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub String);
+
+/// `config/cluster.toml`: the addresses and settings of all processes. All machines have the same file.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterConfig {
+    #[serde(default)]
+    pub frontend: FrontendConfig,
+    #[serde(default)]
+    pub catalog: CatalogConfig,
+    #[serde(default)]
+    pub leases: LeaseConfig,
+    #[serde(default)]
+    pub raft: RaftTuning,
+    /// Enables TLS on all listeners, and client certificates between the processes.
+    pub tls: Option<TlsConfig>,
+    /// Requires tokens from clients. Needs TLS.
+    pub auth: Option<AuthConfig>,
+    /// Allows unencrypted listeners that other machines can reach.
+    #[serde(default)]
+    pub insecure: bool,
+    #[serde(default, rename = "replica")]
+    pub replicas: Vec<ReplicaConfig>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct FrontendConfig {
+    /// The listener for clients.
+    pub public: SocketAddr,
+    /// The listener on which operators remove stocks from the cache.
+    pub internal: SocketAddr,
+    /// The listener for metrics.
+    pub admin: SocketAddr,
+    /// The number of stocks in the cache. 0 turns the cache off.
+    pub cache_size: usize,
+    /// The file that records the names of the cached stocks after each change.
+    pub cache_log: Option<String>,
+    /// How often to check the leader.
+    pub health_check_interval_ms: u64,
+    /// How long to retry a trade before the client gets an error.
+    pub trade_deadline_ms: u64,
+    pub read_consistency: ReadConsistency,
+    /// Trades and orders to read that can wait at the same time. Each client gets a share.
+    pub queued_trades_max: usize,
+    /// Concurrent client connections; 3,000 if not set.
+    pub connections_max: Option<usize>,
+    /// How long a client's connection can be idle before it is closed.
+    pub idle_timeout_ms: u64,
+    /// Enables the dashboard at `/ui`.
+    pub ui: bool,
+    /// The host name that clients use. Listeners without TLS refuse names that the configuration does not have.
+    pub public_name: Option<String>,
+}
+
+impl Default for FrontendConfig {
+    fn default() -> Self {
+        Self {
+            public: local(8080),
+            internal: local(8081),
+            admin: local(8082),
+            cache_size: 20_000,
+            cache_log: None,
+            health_check_interval_ms: 500,
+            trade_deadline_ms: 10_000,
+            read_consistency: ReadConsistency::Strong,
+            queued_trades_max: 65_536,
+            connections_max: None,
+            idle_timeout_ms: 75_000,
+            ui: true,
+            public_name: None,
+        }
+    }
+}
+
+/// How a frontend answers a lookup while the catalog cannot guarantee current values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReadConsistency {
+    /// With an error, unless the client asks for `consistency=stale`.
+    #[default]
+    Strong,
+    /// With the catalog's last values, marked as stale.
+    StaleOk,
+}
+
+impl FromStr for ReadConsistency {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "strong" => Ok(Self::Strong),
+            "stale-ok" => Ok(Self::StaleOk),
+            _ => Err("expected 'strong' or 'stale-ok'".into()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CatalogConfig {
+    /// The address of the catalog's listener.
+    pub service: Address,
+    /// The file with the stocks to list on the first start. Relative to the folder of the configuration file.
+    pub stocks: String,
+}
+
+impl Default for CatalogConfig {
+    fn default() -> Self {
+        Self { service: local(8087).into(), stocks: "stocks.toml".into() }
+    }
+}
+
+/// The timing of the leases (see `docs/internals/leases.md`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LeaseConfig {
+    /// The duration of a lease. At least three times `renew_ms`.
+    pub ttl_ms: u64,
+    /// How often holders renew their lease.
+    pub renew_ms: u64,
+    /// How much faster one clock may run than another.
+    pub margin_percent: u32,
+}
+
+impl Default for LeaseConfig {
+    fn default() -> Self {
+        Self { ttl_ms: 1_000, renew_ms: 100, margin_percent: 10 }
+    }
+}
+
+impl LeaseConfig {
+    pub fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+
+    pub fn renew_every(&self) -> Duration {
+        Duration::from_millis(self.renew_ms)
+    }
+
+    /// Whether a process has stalled, if its timer of one renewal interval took this long.
+    pub fn is_stall(&self, took: Duration) -> bool {
+        took > self.renew_every() + self.ttl() / 10
+    }
+
+    /// How long the granter of a lease must wait for it to expire.
+    pub fn granted(&self, duration: Duration) -> Duration {
+        with_margin(duration, self.margin_percent)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LeaderPreference {
+    /// Any elected leader keeps its leadership, unless it is much farther from a quorum than a follower.
+    None,
+    /// Leadership moves to the healthy replica with the highest id.
+    HighestId,
+}
+
+impl LeaderPreference {
+    pub fn is_highest(self) -> bool {
+        self == Self::HighestId
+    }
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RaftTuning {
+    /// How often the leader sends heartbeats.
+    pub heartbeat_ms: u64,
+    /// The shortest election timeout. At least twice `heartbeat_ms`.
+    pub election_min_ms: u64,
+    /// The longest election timeout. More than `election_min_ms`.
+    pub election_max_ms: u64,
+    /// After this time without a message from the leader, a majority of the replicas can replace it.
+    pub leader_silence_ms: u64,
+    /// The leader rejects trades if no newer message was acknowledged by a quorum.
+    pub quorum_ack_age_max_ms: u64,
+    pub leader_preference: LeaderPreference,
+    /// The number of log entries between two snapshots.
+    pub snapshot_every_entries: u64,
+    /// The number of log entries to keep after a snapshot, for followers that lag.
+    pub log_kept_entries: u64,
+    /// A replica purges the older half of a log that is larger.
+    pub log_bytes_max: u64,
+}
+
+impl Default for RaftTuning {
+    fn default() -> Self {
+        Self {
+            heartbeat_ms: 50,
+            election_min_ms: 300,
+            election_max_ms: 600,
+            leader_silence_ms: 350,
+            quorum_ack_age_max_ms: 600,
+            leader_preference: LeaderPreference::None,
+            snapshot_every_entries: 200_000,
+            log_kept_entries: 100_000,
+            log_bytes_max: 1 << 30,
+        }
+    }
+}
+
+/// The TLS files. `{process}` in a path stands for the name of the process: `frontend`, `catalog`, `replica-2`, or
+/// `operator` for the client. Paths are relative to the folder of the configuration file.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsConfig {
+    /// The CA certificates that all processes trust.
+    pub authority: String,
+    /// The certificate of the process, followed by intermediate certificates.
+    pub certificate: String,
+    pub key: String,
+    /// A different certificate for the public listener, for example one that browsers trust.
+    pub public_certificate: Option<String>,
+    pub public_key: Option<String>,
+}
+
+impl TlsConfig {
+    pub fn files_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let own = [&mut self.authority, &mut self.certificate, &mut self.key];
+        own.into_iter().chain(&mut self.public_certificate).chain(&mut self.public_key)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AuthConfig {
+    /// The file with the tokens. Relative to the folder of the configuration file.
+    pub tokens: String,
+    /// Allows lookups and order reads without a token.
+    #[serde(default)]
+    pub anonymous_reads: bool,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaConfig {
+    /// From 1, and unique.
+    pub id: ReplicaId,
+    /// For trades, reads and health checks.
+    pub service: Address,
+    /// For Raft messages between the replicas.
+    pub peers: Address,
+    /// For administration and metrics.
+    pub admin: Address,
+}
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+impl ClusterConfig {
+    /// Parses and validates `cluster.toml`. The result has at least one replica, and they are sorted by id.
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        let mut config: Self = parse_toml(text)?;
+        config.replicas.sort_by_key(|replica| replica.id);
+        config.check()?;
+        Ok(config)
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        let fail = |text: String| Err(ConfigError(text));
+        if self.replicas.is_empty() {
+            return fail("no replicas; add at least one [[replica]] section, usually three".into());
+        }
+        if let Some(pair) = self.replicas.windows(2).find(|pair| pair[0].id == pair[1].id) {
+            return fail(format!("replica.id: two replicas have the id {}", pair[0].id));
+        }
+        if self.replicas[0].id == 0 {
+            return fail("replica.id: expected a number from 1, got 0".into());
+        }
+        let mut users: HashMap<Address, String> = HashMap::new();
+        for (address, user) in self.addresses() {
+            if address.port() == 0 {
+                // The system chooses a free port for each such listener.
+                continue;
+            }
+            if let Some(other) = users.insert(address.clone(), user.clone()) {
+                return fail(format!("{other} and {user} have the same address {address}"));
+            }
+        }
+        let leases = &self.leases;
+        let raft = &self.raft;
+        for (name, value) in [("leases.renew_ms", leases.renew_ms), ("raft.heartbeat_ms", raft.heartbeat_ms)] {
+            if value == 0 {
+                return fail(format!("{name}: expected at least 1, got 0"));
+            }
+        }
+        // Each timeout spans several intervals, so that one late message does not end a lease or start an election.
+        for (name, value, factor, other, other_value) in [
+            ("leases.ttl_ms", leases.ttl_ms, 3, "leases.renew_ms", leases.renew_ms),
+            ("raft.election_min_ms", raft.election_min_ms, 2, "raft.heartbeat_ms", raft.heartbeat_ms),
+            ("raft.leader_silence_ms", raft.leader_silence_ms, 3, "raft.heartbeat_ms", raft.heartbeat_ms),
+        ] {
+            let least = other_value.saturating_mul(factor);
+            if value < least {
+                return fail(format!("{name}: expected at least {factor} * {other} ({least}), got {value}"));
+            }
+        }
+        // Without a range to choose from, candidates would split the vote again and again (Raft paper, section 5.2).
+        if raft.election_max_ms <= raft.election_min_ms {
+            let min = raft.election_min_ms;
+            let max = raft.election_max_ms;
+            return fail(format!("raft.election_max_ms: expected more than raft.election_min_ms ({min}), got {max}"));
+        }
+        if self.tls.as_ref().is_some_and(|tls| tls.public_certificate.is_some() != tls.public_key.is_some()) {
+            return fail("tls: set both public_certificate and public_key, or neither".into());
+        }
+        Ok(())
+    }
+
+    fn addresses(&self) -> Vec<(Address, String)> {
+        let mut all = vec![
+            (self.frontend.public.into(), "frontend.public".to_owned()),
+            (self.frontend.internal.into(), "frontend.internal".to_owned()),
+            (self.frontend.admin.into(), "frontend.admin".to_owned()),
+            (self.catalog.service.clone(), "catalog.service".to_owned()),
+        ];
+        for replica in &self.replicas {
+            all.push((replica.service.clone(), format!("service of replica {}", replica.id)));
+            all.push((replica.peers.clone(), format!("peers of replica {}", replica.id)));
+            all.push((replica.admin.clone(), format!("admin of replica {}", replica.id)));
+        }
+        all
+    }
+
+    /// Fails if the configuration has no replica with this id.
+    pub fn replica(&self, id: ReplicaId) -> Result<&ReplicaConfig, ConfigError> {
+        self.replicas.iter().find(|replica| replica.id == id).ok_or_else(|| {
+            let known: Vec<String> = self.replicas.iter().map(|replica| replica.id.to_string()).collect();
+            ConfigError(format!("unknown replica {id}; the configuration has {}", known.join(", ")))
+        })
+    }
+
+    /// The number of replicas in a majority.
+    pub fn quorum(&self) -> usize {
+        self.replicas.len() / 2 + 1
+    }
+}
+
+/// Parses TOML. An error is one line, such as `line 2: frontend.trade_deadline_ms: expected milliseconds as a whole number,
+/// got "5s"`.
+pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
+    toml::from_str(text).map_err(|error| toml_error(text, error))
+}
+
+pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError {
+    let span = error.span().unwrap_or_default();
+    let line = text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
+    let message = match error.message() {
+        "invalid socket address syntax" => {
+            format!("expected {SOCKET_ADDRESS}, got {}", text.get(span).unwrap_or_default())
+        }
+        message => explain_serde(message, "a table").replace(" field `", " setting `"),
+    };
+    // Without its input, the error ends with the name of the setting instead of beginning with an excerpt.
+    error.set_input(None);
+    let shown = error.to_string();
+    let Some((_, setting)) = shown.trim_end().rsplit_once("\nin `") else {
+        return ConfigError(format!("line {line}: {message}"));
+    };
+    let setting = setting.trim_end_matches('`');
+    let number = if setting.ends_with("_ms") { "milliseconds as a whole number" } else { "a whole number" };
+    ConfigError(format!("line {line}: {setting}: {}", message.replace("a whole number", number)))
+}

@@ -1,0 +1,291 @@
+//! Files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
+//!
+//! Nothing is dropped or changed silently: a value is read exactly, named in a note, or the whole file is rejected.
+
+mod csv;
+mod numbers;
+
+use std::collections::HashMap;
+
+use bazaar_shop::{
+    limits::STOCK_QUANTITY_MAX,
+    operation::{Listing, ListingChange, QuantityChange, Update},
+    values::{Cents, IdempotencyKey, InvalidValue, StockName},
+};
+use toml::de::{DeTable, DeValue};
+
+use crate::config::{ConfigError, toml_error};
+
+/// What a file says about a stock.
+pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
+/// Most faults in one error.
+const FAULTS_SHOWN_MAX: usize = 6;
+/// Most characters of a value in a message.
+const QUOTED_CHARS_MAX: usize = 40;
+
+/// Parses and validates a file with stocks. The keys of the listings depend only on the names, so a catalog that starts
+/// again with an empty data directory does not list the stocks twice.
+///
+/// # Errors
+/// One line with the first faults, each with its line in the file. What an import would only note is a fault here,
+/// because nobody may be watching.
+pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
+    let import = import_stocks(text.as_bytes(), &[], Purpose::Add)?;
+    if !import.notes.is_empty() {
+        let fields = FIELDS.join(", ");
+        let notes = import.notes.join("; ");
+        return Err(ConfigError(format!("expected only plain numbers and the columns {fields} ({notes})")));
+    }
+    let listing = |row: &Row| Listing {
+        key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
+        name: row.name,
+        reference: None,
+        change: row.to_list().expect("price and quantity were required"),
+    };
+    Ok(import.stocks.iter().map(listing).collect())
+}
+
+/// What a file is read for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Add,
+    /// Adds stocks, and changes existing ones.
+    Update,
+}
+
+impl Purpose {
+    fn required_fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Add => &["name", "price", "quantity"],
+            Self::Update => &["name"],
+        }
+    }
+}
+
+/// One stock, with only the values that the file has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Row {
+    pub name: StockName,
+    pub values: Update,
+}
+
+impl Row {
+    /// The change that lists the stock; `None` if the price or the quantity is missing.
+    pub fn to_list(&self) -> Option<ListingChange> {
+        let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;
+        let QuantityChange::Count { on_hand: quantity, .. } = quantity? else { return None };
+        let sellers = sellers.unwrap_or_default();
+        let max_quantity = max_quantity.flatten();
+        let max_per_account = max_per_account.flatten();
+        Some(ListingChange::List { price: price?, quantity, max_quantity, sellers, max_per_account })
+    }
+}
+
+#[derive(Debug)]
+pub struct Import {
+    /// At least one, each with its own name.
+    pub stocks: Vec<Row>,
+    /// What was ignored or interpreted. The caller must show these to the user.
+    pub notes: Vec<String>,
+}
+
+/// Like [`parse_stocks`], for a file that another program has exported: it may have other columns and another encoding.
+/// `renamed` pairs some of the [`FIELDS`] with the names of their columns.
+pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose) -> Result<Import, ConfigError> {
+    let text = decode(file);
+    if text.contains('\0') {
+        return Err(ConfigError("this is not a text file; save it as CSV in UTF-8".into()));
+    }
+    // Editors on some systems add a byte order mark.
+    let text = text.trim_start_matches('\u{feff}');
+    let first = text.lines().find(|line| !is_comment(line)).unwrap_or_default().trim();
+    let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
+    let mut faults = Faults::default();
+    let (notes, entries) = if first.starts_with('[') || has_key {
+        if !renamed.is_empty() {
+            return Err(ConfigError("this is a TOML file, which has no columns; leave out --column".into()));
+        }
+        (Vec::new(), toml_entries(text, &mut faults)?)
+    } else {
+        let (mut entries, ignored) = csv::entries(text, renamed, purpose, &mut faults)?;
+        let mut notes = numbers::normalize(&mut entries, &mut faults);
+        if !ignored.is_empty() {
+            notes.push(format!("ignored columns: {}", ignored.join(", ")));
+            // Shops export rows that are no articles: further pictures, or the parent of several variants.
+            let others = entries.extract_if(.., |entry| entry.fields.iter().all(|field| field.name == "name"));
+            let lines: Vec<String> = others.map(|entry| entry.line.to_string()).collect();
+            if !lines.is_empty() {
+                notes.push(format!("skipped lines with neither a price nor a quantity: {}", lines.join(", ")));
+            }
+        }
+        (notes, entries)
+    };
+    let mut stocks = Vec::with_capacity(entries.len());
+    let mut lines = HashMap::new();
+    for entry in &entries {
+        let Some(row) = entry.row(purpose, &mut faults) else { continue };
+        if let Some(earlier) = lines.insert(row.name, entry.line) {
+            faults.add(entry.line, format!("stock {} is already in line {earlier}", row.name));
+        }
+        stocks.push(row);
+    }
+    faults.into_result()?;
+    if stocks.is_empty() {
+        Err(ConfigError("no stocks; add at least one".into()))
+    } else {
+        Ok(Import { stocks, notes })
+    }
+}
+
+/// A wrong guess of the encoding cannot change a stock, because names and digits are ASCII.
+fn decode(file: &[u8]) -> String {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        // Half a character at the end becomes NUL, so that the truncated file is rejected.
+        let units: Vec<u16> = file.chunks(2).map(|pair| unit(pair.try_into().unwrap_or_default())).collect();
+        String::from_utf16_lossy(&units)
+    };
+    match (file, str::from_utf8(file)) {
+        (_, Ok(text)) => text.to_owned(),
+        ([0xff, 0xfe, ..], _) => utf16(u16::from_le_bytes),
+        ([0xfe, 0xff, ..], _) => utf16(u16::from_be_bytes),
+        ([0xef, 0xbb, 0xbf, ..], _) => String::from_utf8_lossy(file).into_owned(),
+        // Excel writes Windows-1252 by default. Of its differences from Latin-1, only the euro sign matters here.
+        _ => file.iter().map(|byte| if *byte == 0x80 { '€' } else { char::from(*byte) }).collect(),
+    }
+}
+
+fn quoted(value: &str) -> String {
+    match value.char_indices().nth(QUOTED_CHARS_MAX) {
+        Some((end, _)) => format!("{:?}...", &value[..end]),
+        None => format!("{value:?}"),
+    }
+}
+
+/// Whether a line is a comment or empty.
+fn is_comment(line: &str) -> bool {
+    let line = line.trim();
+    line.is_empty() || line.starts_with('#')
+}
+
+/// What is wrong, by line.
+#[derive(Default)]
+struct Faults(Vec<(usize, String)>);
+
+impl Faults {
+    fn add(&mut self, line: usize, reason: String) {
+        self.0.push((line, reason));
+    }
+
+    fn into_result(mut self) -> Result<(), ConfigError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        self.0.sort();
+        let shown = self.0.iter().take(FAULTS_SHOWN_MAX).map(|(line, reason)| format!("line {line}: {reason}"));
+        let mut shown: Vec<String> = shown.collect();
+        if self.0.len() > FAULTS_SHOWN_MAX {
+            shown.push(format!("and {} more", self.0.len() - FAULTS_SHOWN_MAX));
+        }
+        Err(ConfigError(shown.join("; ")))
+    }
+}
+
+/// One stock, not yet validated.
+struct RawStock {
+    line: usize,
+    fields: Vec<Field>,
+}
+
+struct Field {
+    line: usize,
+    name: String,
+    value: String,
+}
+
+impl RawStock {
+    fn row(&self, purpose: Purpose, faults: &mut Faults) -> Option<Row> {
+        for Field { line, name, .. } in self.fields.iter().filter(|field| !FIELDS.contains(&field.name.as_str())) {
+            faults.add(*line, format!("unknown field {name:?}, expected one of {}", FIELDS.join(", ")));
+        }
+        let earlier_faults = faults.0.len();
+        for name in purpose.required_fields().iter().filter(|name| self.field(name).is_none()) {
+            faults.add(self.line, format!("{name} is missing"));
+        }
+        let name = self.read("name", faults, StockName::new);
+        let quantity = self.read("quantity", faults, |text| amount(text, 0));
+        let values = Update {
+            price: self.read("price", faults, price),
+            quantity: quantity.map(|on_hand| QuantityChange::Count { on_hand, since: None }),
+            open: None,
+            max_quantity: self.read("max_quantity", faults, parse_maximum),
+            sellers: self.read("sellers", faults, |text| text.to_lowercase().parse()),
+            max_per_account: self.read("max_per_account", faults, parse_maximum),
+            version: None,
+        };
+        if faults.0.len() > earlier_faults {
+            return None;
+        }
+        if let Some((quantity, max)) = quantity.zip(values.max_quantity.flatten())
+            && quantity > max
+        {
+            faults.add(self.line, format!("the quantity of {quantity} exceeds max_quantity, which is {max}"));
+        }
+        Some(Row { name: name?, values })
+    }
+
+    fn field(&self, name: &str) -> Option<&Field> {
+        self.fields.iter().find(|field| field.name == name)
+    }
+
+    /// `None` if the field is missing or invalid.
+    fn read<T>(&self, name: &str, faults: &mut Faults, parse: fn(&str) -> Result<T, InvalidValue>) -> Option<T> {
+        let Field { line, value, .. } = self.field(name)?;
+        parse(value).map_err(|invalid| faults.add(*line, format!("{invalid}, got {}", quoted(value)))).ok()
+    }
+}
+
+fn price(text: &str) -> Result<Cents, InvalidValue> {
+    // Parsing alone would round 1.00000001, and accept 1.23E+05, from which a spreadsheet has cut digits.
+    let decimals = text.split_once('.').map_or(0, |(_, decimals)| decimals.trim_end_matches('0').len());
+    if text.parse::<Cents>().is_ok() && (decimals > 2 || text.contains(['e', 'E'])) {
+        return Err(InvalidValue("price must have at most two decimals and no exponent".into()));
+    }
+    text.parse()
+}
+
+/// Parses a maximum, which is at least 1, or `none`.
+pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
+    if text.eq_ignore_ascii_case("none") { Ok(None) } else { amount(text, 1).map(Some) }
+}
+
+fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
+    let amount = text.parse().ok().filter(|amount| (min..=STOCK_QUANTITY_MAX).contains(amount));
+    amount.ok_or_else(|| InvalidValue(format!("expected a whole number from {min} to {STOCK_QUANTITY_MAX}")))
+}
+
+fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, ConfigError> {
+    let document = DeTable::parse(text).map_err(|error| toml_error(text, error))?;
+    let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();
+    let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
+    let mut entries = Vec::new();
+    for (key, value) in document.get_ref() {
+        let Some(stocks) = value.get_ref().as_array().filter(|_| key.get_ref() == "stock") else {
+            faults.add(line(key.span().start), format!("expected [[stock]], got {:?}", key.get_ref()));
+            continue;
+        };
+        for stock in stocks.iter() {
+            let fields = stock.get_ref().as_table().into_iter().flatten().map(|(name, value)| Field {
+                line: line(name.span().start),
+                name: name.get_ref().to_string(),
+                value: match value.get_ref() {
+                    DeValue::String(value) => value.to_string(),
+                    DeValue::Integer(value) => value.to_string(),
+                    DeValue::Float(value) => value.to_string(),
+                    _ => text[value.span()].to_owned(),
+                },
+            });
+            entries.push(RawStock { line: line(stock.span().start), fields: fields.collect() });
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,435 @@
+//! The errors that clients see.
+
+use bazaar_shop::{
+    Rejection,
+    basket::RejectedLines,
+    values::{Cents, InvalidValue},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{ReplicaId, limits::MESSAGE_BYTES_MAX};
+
+/// The kind of an error, for programs to compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorKind {
+    InvalidRequest,
+    /// The request has no token, or an unknown or expired one.
+    Unauthenticated,
+    /// The token or the certificate does not permit the request.
+    Forbidden,
+    /// The path does not exist.
+    NotFound,
+    MethodNotAllowed,
+    PayloadTooLarge,
+    HeaderTooLarge,
+    UnsupportedMediaType,
+    /// The request took too long to arrive.
+    RequestTimeout,
+    StockNotFound,
+    OrderNotFound,
+    KeyNotFound,
+    /// A buy of more than is available.
+    InsufficientQuantity,
+    /// A sell that exceeds the stock's maximum quantity.
+    QuantityLimit,
+    AlreadyListed,
+    TooManyStocks,
+    /// The price is worse than the trade's limit price.
+    PriceLimit,
+    /// The stock does not have the version that the trade requires.
+    StockChanged,
+    /// Some replicas run an earlier version that cannot store this request.
+    Upgrading,
+    /// Another trade used the same idempotency key.
+    KeyReused,
+    NotLeader,
+    NoLeader,
+    NoQuorum,
+    /// The membership change does not fit the current members.
+    MembershipConflict,
+    /// Another membership change is in progress, or the replica has not caught up.
+    MembershipBusy,
+    /// The leader could not transfer its leadership.
+    TransferFailed,
+    Overloaded,
+    /// The catalog does not respond, or cannot guarantee a current value.
+    CatalogUnavailable,
+    /// The trade may or may not have happened. A retry with the same key is safe.
+    OutcomeUnknown,
+    /// The request was meant for another cluster or replica.
+    WrongCluster,
+    /// A bug in this service.
+    Internal,
+    BasketNotFound,
+    /// At least one line of the basket failed; `lines` names them all.
+    BasketRejected,
+    HoldExpired,
+    BasketCancelled,
+    BasketConfirmed,
+    BasketChanged,
+    /// A return of more than is left of the order.
+    ReturnLimit,
+    /// The stock's rules need an account.
+    AccountRequired,
+    /// The account would own and hold more than the stock's `max_per_account`.
+    AccountLimit,
+    /// The account sells or returns more than it owns.
+    InsufficientPosition,
+    /// The stock has `sellers = "nobody"`.
+    SellingDisabled,
+    /// A stock with open holds cannot be removed.
+    StockHeld,
+    TooManyHolds,
+    /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
+    NoSpace,
+    /// The stock takes no buys, sells or new holds until it is opened.
+    StockClosed,
+}
+
+impl ErrorKind {
+    /// The HTTP status.
+    pub fn status(self) -> u16 {
+        match self {
+            Self::InvalidRequest => 400,
+            Self::Unauthenticated => 401,
+            Self::Forbidden => 403,
+            Self::NotFound | Self::StockNotFound | Self::OrderNotFound | Self::KeyNotFound | Self::BasketNotFound => {
+                404
+            }
+            Self::MethodNotAllowed => 405,
+            Self::RequestTimeout => 408,
+            Self::InsufficientQuantity
+            | Self::QuantityLimit
+            | Self::AlreadyListed
+            | Self::TooManyStocks
+            | Self::PriceLimit
+            | Self::BasketRejected
+            | Self::HoldExpired
+            | Self::BasketCancelled
+            | Self::BasketConfirmed
+            | Self::BasketChanged
+            | Self::ReturnLimit
+            | Self::AccountRequired
+            | Self::AccountLimit
+            | Self::InsufficientPosition
+            | Self::SellingDisabled
+            | Self::StockHeld
+            | Self::StockClosed
+            | Self::TooManyHolds
+            | Self::MembershipConflict
+            | Self::TransferFailed => 409,
+            Self::StockChanged => 412,
+            Self::PayloadTooLarge => 413,
+            Self::UnsupportedMediaType => 415,
+            Self::WrongCluster | Self::NotLeader => 421,
+            Self::KeyReused => 422,
+            Self::HeaderTooLarge => 431,
+            Self::Internal => 500,
+            Self::NoLeader
+            | Self::NoQuorum
+            | Self::MembershipBusy
+            | Self::Overloaded
+            | Self::CatalogUnavailable
+            | Self::Upgrading => 503,
+            Self::OutcomeUnknown => 504,
+            Self::NoSpace => 507,
+        }
+    }
+
+    /// The kind as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidRequest => "invalid_request",
+            Self::Unauthenticated => "unauthenticated",
+            Self::Forbidden => "forbidden",
+            Self::NotFound => "not_found",
+            Self::MethodNotAllowed => "method_not_allowed",
+            Self::PayloadTooLarge => "payload_too_large",
+            Self::HeaderTooLarge => "header_too_large",
+            Self::UnsupportedMediaType => "unsupported_media_type",
+            Self::RequestTimeout => "request_timeout",
+            Self::StockNotFound => "stock_not_found",
+            Self::OrderNotFound => "order_not_found",
+            Self::KeyNotFound => "key_not_found",
+            Self::InsufficientQuantity => "insufficient_quantity",
+            Self::QuantityLimit => "quantity_limit",
+            Self::AlreadyListed => "already_listed",
+            Self::TooManyStocks => "too_many_stocks",
+            Self::PriceLimit => "price_limit",
+            Self::StockChanged => "stock_changed",
+            Self::Upgrading => "upgrading",
+            Self::KeyReused => "key_reused",
+            Self::NotLeader => "not_leader",
+            Self::NoLeader => "no_leader",
+            Self::NoQuorum => "no_quorum",
+            Self::MembershipConflict => "membership_conflict",
+            Self::MembershipBusy => "membership_busy",
+            Self::TransferFailed => "transfer_failed",
+            Self::Overloaded => "overloaded",
+            Self::CatalogUnavailable => "catalog_unavailable",
+            Self::OutcomeUnknown => "outcome_unknown",
+            Self::WrongCluster => "wrong_cluster",
+            Self::Internal => "internal",
+            Self::BasketNotFound => "basket_not_found",
+            Self::BasketRejected => "basket_rejected",
+            Self::HoldExpired => "hold_expired",
+            Self::BasketCancelled => "basket_cancelled",
+            Self::BasketConfirmed => "basket_confirmed",
+            Self::BasketChanged => "basket_changed",
+            Self::ReturnLimit => "return_limit",
+            Self::AccountRequired => "account_required",
+            Self::AccountLimit => "account_limit",
+            Self::InsufficientPosition => "insufficient_position",
+            Self::SellingDisabled => "selling_disabled",
+            Self::StockHeld => "stock_held",
+            Self::TooManyHolds => "too_many_holds",
+            Self::NoSpace => "no_space",
+            Self::StockClosed => "stock_closed",
+        }
+    }
+
+    /// The value of `Retry-After`, for errors that are temporary.
+    pub fn retry_after_secs(self) -> Option<u32> {
+        if self.status() == 503 { Some(1) } else { None }
+    }
+}
+
+/// Whether a failed trade may have happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = Outcome)]
+pub enum CommitStatus {
+    /// No attempt with this key and this trade has taken effect, or will.
+    NotApplied,
+    /// It may have happened, or may still happen. A retry with the same key is safe.
+    Unknown,
+}
+
+/// An error, as in `{"error": {"code", "message", "kind", "outcome"}}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, ToSchema)]
+#[error("{message}")]
+pub struct ApiError {
+    /// The HTTP status.
+    pub code: u16,
+    /// What failed, why, and what to do next.
+    pub message: String,
+    /// The kind of the error, for programs to compare.
+    pub kind: ErrorKind,
+    /// For trades: whether the trade may have happened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<CommitStatus>,
+    /// Between processes: the leader that the responding replica knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub leader: Option<ReplicaId>,
+    /// Between processes: the cluster of the responding process, for `wrong_cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub cluster_id: Option<Box<str>>,
+    /// For lookups: whether `consistency=stale` would get an older value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale_available: bool,
+    /// If the quantity was too large: the largest one that the failed rule allows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub available: Option<u64>,
+    /// For `price_limit`: the current price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Cents>,
+    /// For `basket_rejected`: every line that failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lines: Vec<LineError>,
+}
+
+/// Why a line of a basket failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LineError {
+    /// The index in `lines`, from 0.
+    pub index: usize,
+    pub kind: ErrorKind,
+    pub message: String,
+    /// The largest quantity that the failed rule allows after the earlier lines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub available: Option<u64>,
+    /// For `price_limit`: the current price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Cents>,
+}
+
+impl ApiError {
+    /// A message of more than [`MESSAGE_BYTES_MAX`] loses its middle.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self {
+            code: kind.status(),
+            message: shortened(message.into()),
+            kind,
+            outcome: None,
+            leader: None,
+            cluster_id: None,
+            stale_available: false,
+            available: None,
+            price: None,
+            lines: Vec::new(),
+        }
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidRequest, message)
+    }
+
+    pub fn no_space() -> Self {
+        Self::new(ErrorKind::NoSpace, "the disks of the replicas are nearly full; when they have room, try again")
+    }
+
+    /// For requests that need a newer cluster version.
+    pub fn upgrading() -> Self {
+        let message = "the cluster is being upgraded; this request works when all replicas run the new version";
+        Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
+    }
+
+    #[must_use]
+    pub fn with_outcome(mut self, outcome: CommitStatus) -> Self {
+        self.outcome = Some(outcome);
+        self
+    }
+
+    /// Sets the outcome for a client whose trade failed before a leader decided it.
+    ///
+    /// Between processes, `not_applied` describes one attempt. For a client it describes the key, and only a leader knows
+    /// what became of earlier attempts. So the outcome is unknown if the request `may_be_retry`, which every request with
+    /// the client's own key may be.
+    #[must_use]
+    pub fn undecided(mut self, may_be_retry: bool) -> Self {
+        if may_be_retry {
+            // People read only the message, and the legacy form has nothing else. An error whose outcome was unknown
+            // before has said this already.
+            let is_temporary = self.kind.retry_after_secs().is_some() || self.kind == ErrorKind::NoSpace;
+            if is_temporary && self.outcome != Some(CommitStatus::Unknown) {
+                self.message += " (repeat it only with the same idempotency key)";
+            }
+            self.outcome = Some(CommitStatus::Unknown);
+        }
+        self.outcome.get_or_insert(CommitStatus::NotApplied);
+        self
+    }
+
+    #[must_use]
+    pub fn with_leader(mut self, leader: Option<ReplicaId>) -> Self {
+        self.leader = leader;
+        self
+    }
+
+    pub fn key_reused() -> Self {
+        Self::new(ErrorKind::KeyReused, "another trade already used this idempotency key; use a new key for each trade")
+            .with_outcome(CommitStatus::NotApplied)
+    }
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        let mut error = Self::new(rejection.into(), rejection.to_string()).with_outcome(CommitStatus::NotApplied);
+        match rejection {
+            Rejection::InsufficientQuantity { available }
+            | Rejection::AccountLimit { available }
+            | Rejection::InsufficientPosition { available }
+            | Rejection::ReturnLimit { available } => error.available = Some(available),
+            Rejection::NotABuy => error.available = Some(0),
+            Rejection::PriceLimit { price } => error.price = Some(price),
+            _ => {}
+        }
+        error
+    }
+}
+
+impl From<Rejection> for ErrorKind {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::StockNotFound => Self::StockNotFound,
+            Rejection::InsufficientQuantity { .. } => Self::InsufficientQuantity,
+            Rejection::QuantityLimit { .. } => Self::QuantityLimit,
+            Rejection::AlreadyListed => Self::AlreadyListed,
+            Rejection::TooManyStocks => Self::TooManyStocks,
+            Rejection::PriceLimit { .. } => Self::PriceLimit,
+            Rejection::StockChanged { .. } => Self::StockChanged,
+            Rejection::AccountRequired => Self::AccountRequired,
+            Rejection::AccountLimit { .. } => Self::AccountLimit,
+            Rejection::InsufficientPosition { .. } => Self::InsufficientPosition,
+            Rejection::SellingDisabled => Self::SellingDisabled,
+            Rejection::StockHeld { .. } => Self::StockHeld,
+            Rejection::TooManyHolds => Self::TooManyHolds,
+            Rejection::BasketNotFound => Self::BasketNotFound,
+            Rejection::HoldExpired => Self::HoldExpired,
+            Rejection::BasketCancelled => Self::BasketCancelled,
+            Rejection::BasketConfirmed => Self::BasketConfirmed,
+            Rejection::BasketChanged => Self::BasketChanged,
+            Rejection::OrderNotFound => Self::OrderNotFound,
+            Rejection::ReturnLimit { .. } | Rejection::NotABuy => Self::ReturnLimit,
+            Rejection::OtherToken => Self::Forbidden,
+            Rejection::StockClosed => Self::StockClosed,
+            Rejection::TooManyLines => Self::InvalidRequest,
+        }
+    }
+}
+
+impl From<RejectedLines> for ApiError {
+    fn from(RejectedLines(lines): RejectedLines) -> Self {
+        let message = match &lines[..] {
+            [(index, rejection)] => format!("basket rejected: lines[{index}]: {rejection}"),
+            lines => format!("basket rejected: {} lines failed; change them, and send it with a new key", lines.len()),
+        };
+        let lines = lines.into_iter().map(|(index, rejection)| {
+            let Self { kind, message, available, price, .. } = rejection.into();
+            LineError { index, kind, message, available, price }
+        });
+        Self {
+            lines: lines.collect(),
+            ..Self::new(ErrorKind::BasketRejected, message).with_outcome(CommitStatus::NotApplied)
+        }
+    }
+}
+
+impl From<InvalidValue> for ApiError {
+    fn from(InvalidValue(message): InvalidValue) -> Self {
+        Self::invalid(message)
+    }
+}
+
+/// Messages quote the client's input, and escaping can make that seven times as long. Without a limit, clients that do not
+/// read their errors could fill the memory with them.
+fn shortened(message: String) -> String {
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message;
+    }
+    // The beginning says what has failed, and the end what to do.
+    let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX / 2)];
+    let end = &message[message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2)..];
+    format!("{start}…{end}")
+}
+
+pub(crate) const SOCKET_ADDRESS: &str = "an IP address with a port, such as 127.0.0.1:8080";
+
+/// Rephrases what serde says about a wrong value: `invalid type: string "5s", expected u64` becomes
+/// `expected a whole number, got "5s"`. `table` is what the format calls a struct.
+pub fn explain_serde(message: &str, table: &str) -> String {
+    let mut prefixes = ["invalid type: ", "invalid value: ", "unknown variant "].into_iter();
+    let wrong = prefixes.find_map(|prefix| message.strip_prefix(prefix));
+    let Some((got, expected)) = wrong.and_then(|wrong| wrong.rsplit_once(", expected ")) else {
+        return message.to_owned();
+    };
+    let expected = match expected {
+        "u64" | "u32" | "u16" | "usize" => "a whole number",
+        "f64" => "a number",
+        "socket address" => SOCKET_ADDRESS,
+        "a sequence" => "a list",
+        expected if expected.starts_with("struct ") => table,
+        expected => expected,
+    };
+    let got = match got {
+        "map" => table,
+        "sequence" => "a list",
+        // The value follows its type, as in: string "5s", floating point `1.5`.
+        got => got.find(['"', '`']).map_or(got, |start| got[start..].trim_matches('`')),
+    };
+    format!("expected {expected}, got {got}")
+}

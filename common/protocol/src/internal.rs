@@ -1,0 +1,383 @@
+//! The messages that processes exchange over links. `bazaar_server::link` explains the transport, and `docs/internals/leases.md`
+//! the numbered lease rules (R1, R2 and so on). Replicas have further messages among themselves.
+
+use std::{marker::PhantomData, net::SocketAddr, time::Duration};
+
+use bazaar_shop::{
+    digest::StocksChecksum,
+    inventory::{Stock, StockChange},
+    limits::STOCK_NAME_BYTES_MAX,
+    operation::Operation,
+    order::Decision,
+    values::StockName,
+    version::ClusterVersion,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    ReplicaId,
+    api::{Role, ServiceAddress},
+    error::{ApiError, CommitStatus, ErrorKind},
+    limits::INTERNAL_BODY_BYTES_MAX,
+    query::{Query, QueryResult},
+};
+
+/// A kind of link. The implementing type is what the dialer says about itself in the handshake.
+pub trait Protocol: Serialize + DeserializeOwned {
+    /// Where the other process accepts such links.
+    const PATH: &str;
+    /// The largest frame from the process that has dialed.
+    const UP_BYTES_MAX: usize;
+    /// The messages from the process that has dialed.
+    type Up: Serialize + DeserializeOwned + Send + 'static;
+    /// The messages to it.
+    type Down: Serialize + DeserializeOwned + Send + 'static;
+}
+
+/// The field that makes a message a call. It names the caller that waits for a `T`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct ReplyTo<T>(pub u64, pub PhantomData<fn(T)>);
+
+/// An [`ApiError`] in a reply. It has only the fields that a replica sets for a whole call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    kind: ErrorKind,
+    message: String,
+    outcome: Option<CommitStatus>,
+}
+
+impl From<ApiError> for Refusal {
+    fn from(ApiError { kind, message, outcome, .. }: ApiError) -> Self {
+        Self { kind, message, outcome }
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(Refusal { kind, message, outcome }: Refusal) -> Self {
+        Self { outcome, ..Self::new(kind, message) }
+    }
+}
+
+/// Opens a link on which a frontend or the catalog uses a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientHello {
+    /// Whether the replica sends its status: at once, whenever it changes, and after each health check.
+    pub wants_status: bool,
+}
+
+impl Protocol for ClientHello {
+    const PATH: &str = "/link";
+    const UP_BYTES_MAX: usize = INTERNAL_BODY_BYTES_MAX;
+    type Up = ToReplica;
+    type Down = StatusReport;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToReplica {
+    /// Asks for a [`StatusReport`]. A frontend names its public listener, under which `bazaar status` lists it.
+    CheckHealth {
+        frontend: Option<SocketAddr>,
+        /// The sender's own warnings, which the replica shows with its health.
+        warnings: Vec<String>,
+    },
+    Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
+    Read(Vec<Query>, ReplyTo<Result<Vec<QueryResult>, Refusal>>),
+    /// The frontend reaches this replica but not the leader, so this replica should offer to take over.
+    Lead,
+    /// The frontend shuts down, so its silence will not be a fault.
+    Leave,
+}
+
+/// What frontends and the catalog need to know about a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatusReport {
+    pub role: Role,
+    /// The leader that the replica knows.
+    pub leader: Option<ReplicaId>,
+    pub term: u64,
+    /// Whether a leader accepts trades, or a follower keeps up with its leader.
+    pub ready: bool,
+    /// It leads, but no quorum has stored its entries for seconds. It still answers reads, and trades wait.
+    pub is_stalled: bool,
+    /// It leads, and refuses new writes because disks are nearly full.
+    pub no_space: bool,
+    /// On the leader: the age of the newest message that a quorum has acknowledged.
+    pub quorum_ack_age_ms: Option<u64>,
+    pub cluster_version: ClusterVersion,
+    pub voters: Vec<ServiceAddress>,
+}
+
+/// The leader's response to a list of operations, after their entry is committed, applied and
+/// released.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submitted {
+    pub log_index: u64,
+    /// One decision for each operation, in order.
+    pub decisions: Vec<Decision>,
+}
+
+/// The stocks that the committed entries in `(previous, through]` have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishBatch {
+    /// The catalog applies the batch only if its copy is at exactly this log index (R9).
+    pub previous: u64,
+    /// The log index of the copy after the batch.
+    pub through: u64,
+    /// One for each changed stock, sorted by name.
+    pub changes: Vec<StockChange>,
+}
+
+impl PublishBatch {
+    /// A batch that covers no entry. The leader sends it to learn the catalog's log position from the reply.
+    pub fn empty() -> Self {
+        Self { previous: 0, through: 0, changes: Vec::new() }
+    }
+}
+
+/// All stocks at one log index (R9).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InventorySnapshot {
+    /// The log index of the snapshot.
+    pub index: u64,
+    pub stocks: Vec<Stock>,
+}
+
+/// The catalog's response to [`PublishBatch`] and [`InventorySnapshot`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishReply {
+    /// The log index of the catalog's copy, whether the request changed it or not. The next batch must start here.
+    pub applied: u64,
+    /// The last log index visible to readers (R8).
+    pub exposed: u64,
+    /// Of the stocks in the copy. The leader believes the reply only if it had the same stocks at `applied` (R11).
+    pub checksum: StocksChecksum,
+    /// The batch started at the right log index, but a change was invalid or did not continue the version in the copy.
+    /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R9).
+    pub needs_inventory: bool,
+}
+
+/// Opens the link on which the leader grants leases to the catalog, and publishes changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogHello {
+    /// A random number that tells a restarted catalog from the earlier one.
+    pub incarnation: u64,
+}
+
+impl Protocol for CatalogHello {
+    const PATH: &str = "/link/catalog";
+    const UP_BYTES_MAX: usize = 4 * 1024;
+    type Up = CatalogToReplica;
+    type Down = ReplicaToCatalog;
+}
+
+/// What the catalog sends over its connection to a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogToReplica {
+    /// Sent at fixed intervals. The lease starts at `asked_at`, a time of the catalog's clock. A replica that grants
+    /// none does not respond.
+    Renew { asked_at: Duration },
+    /// The response to a batch or an inventory. The time for which the catalog waited for frontends is not its fault.
+    Published { reply: PublishReply, waited_for_frontends: Duration },
+}
+
+/// What the leader sends over the catalog's connection. At most one batch or inventory is in flight.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaToCatalog {
+    /// The response to [`CatalogToReplica::Renew`], with its `asked_at`.
+    Granted {
+        asked_at: Duration,
+        grant: LeaseGrant,
+    },
+    /// `commit_time` is what recent commits took. The catalog compares the delays of frontends with it (R10).
+    Batch {
+        batch: PublishBatch,
+        commit_time: Duration,
+    },
+    Inventory(InventorySnapshot),
+    /// The copy does not come from this log (R11). The catalog empties it, and replies as to a batch.
+    DiscardCopy,
+}
+
+/// Leader to a joining replica, `POST /admin/join` on its admin listener.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    pub cluster_id: String,
+}
+
+/// The replica's response to [`JoinRequest`]. The replica has stored the cluster's id and accepts Raft messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinReply {
+    pub id: ReplicaId,
+    pub incarnation: u64,
+}
+
+/// A replica with damaged data to the leader, `POST /admin/rejoin` on its admin listener. It names the sender.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejoinRequest {
+    /// Asks whether the cluster has a quorum without the sender. Changes nothing.
+    Confirm(ReplicaId),
+    /// Asks to replace the voter with this number by the incarnation that now runs at its addresses.
+    Replace(ReplicaId),
+}
+
+impl RejoinRequest {
+    pub fn replica(self) -> ReplicaId {
+        let (Self::Confirm(id) | Self::Replace(id)) = self;
+        id
+    }
+}
+
+/// The leader's response to [`RejoinRequest`]. The replica may have lost the cluster's id with its files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejoinReply {
+    pub cluster_id: String,
+}
+
+/// The leader's grant (R1, R2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LeaseGrant {
+    /// Counted from when the catalog sent its request.
+    pub duration: Duration,
+    /// The catalog may use the lease only after it has exposed this log index.
+    pub floor: u64,
+}
+
+/// Opens the link to the catalog that a frontend's cache belongs to (R7).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheHello {
+    /// A random number that tells a restarted frontend from the earlier one.
+    pub incarnation: u64,
+    /// The address of its public listener.
+    pub public: SocketAddr,
+}
+
+impl Protocol for CacheHello {
+    const PATH: &str = "/link";
+    // A name is stored with its length, and the rest of the frame is short.
+    const UP_BYTES_MAX: usize = PREFETCHES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 2_048;
+    type Up = FrontendToCatalog;
+    type Down = CatalogToFrontend;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FrontendToCatalog {
+    /// Sent at fixed intervals, also without a cache. A lease starts at `asked_at`, a time of the frontend's clock.
+    Renew { asked_at: Duration, wants_lease: bool },
+    /// The frontend has handled the oldest invalidation that it had not acknowledged. It wants the new values of at
+    /// most [`PREFETCHES_MAX`] of its stocks.
+    Acknowledge { prefetch: Vec<StockName> },
+    /// At most [`FETCHES_MAX`] lookups.
+    Fetch(Vec<Fetch>),
+    /// The frontend has emptied its cache and stops. The catalog closes the link.
+    Leave,
+}
+
+/// The frontend must handle these in order (R7).
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum CatalogToFrontend {
+    /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`. Without a new lease, an earlier one stays
+    /// valid until it expires.
+    Renewed {
+        asked_at: Duration,
+        lease: Option<Duration>,
+        serving: Serving,
+    },
+    Invalidate(InvalidatedStocks),
+    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
+    Fetched(Vec<Reading<Option<Stock>>>),
+    /// The new values of invalidated stocks, including removed ones.
+    Prefetched(Vec<Stock>),
+}
+
+/// The stocks that a frontend must drop from its cache, because they are about to change.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InvalidatedStocks {
+    Named(Vec<StockName>),
+    /// The catalog replaces its whole inventory.
+    All,
+}
+
+/// A lookup that a frontend's cache cannot serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fetch {
+    pub name: StockName,
+    /// Whether the frontend wants to cache the response.
+    pub for_cache: bool,
+}
+
+/// The result of a read at the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Reading<T> {
+    pub value: T,
+    /// The exposed log index.
+    pub index: u64,
+    /// Whether the frontend may cache the value: the catalog will invalidate it before it changes (R8).
+    pub cacheable: bool,
+    /// Whether the value is current.
+    pub serving: Serving,
+}
+
+impl<T> Reading<T> {
+    /// Fails with `catalog_unavailable` if the value is useless even for a client that accepts an old one.
+    pub fn check_has_stocks(&self) -> Result<(), ApiError> {
+        if self.index == 0 {
+            // An empty copy would report every stock as not found.
+            return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the catalog answers reads with current values, and if not, why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Serving {
+    Yes,
+    /// Leases from before the start may still be valid (R6).
+    Silent,
+    /// The catalog has no valid lease.
+    NoLease,
+    /// The catalog has a lease, but has not exposed the lease's floor yet (R2).
+    Behind,
+}
+
+impl Serving {
+    /// Fails with `no_leader` or `catalog_unavailable` unless the catalog's values are current.
+    pub fn check(self) -> Result<(), ApiError> {
+        let (kind, message) = match self {
+            Self::Yes => return Ok(()),
+            Self::Silent => (
+                ErrorKind::CatalogUnavailable,
+                "the catalog has just started and waits until earlier leases have expired",
+            ),
+            Self::NoLease => {
+                (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be old")
+            }
+            Self::Behind => (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet"),
+        };
+        let message = format!("{message}; try again, or add consistency=stale to accept an old value");
+        Err(ApiError { stale_available: true, ..ApiError::new(kind, message) })
+    }
+}
+
+/// Most lookups in one [`FrontendToCatalog::Fetch`].
+pub const FETCHES_MAX: usize = 256;
+/// Most names in one [`FrontendToCatalog::Acknowledge`].
+pub const PREFETCHES_MAX: usize = 960;
+
+/// Header names.
+pub mod headers {
+    /// On the catalog's responses: the log index at which the response was current.
+    pub const LOG_INDEX: &str = "x-log-index";
+    /// `stale` on responses that may be outdated.
+    pub const CONSISTENCY: &str = "x-consistency";
+    /// On requests: the cluster that they are meant for. On responses with orders: the cluster that the orders belong to.
+    pub const CLUSTER_ID: &str = "x-cluster-id";
+    /// Identifies a request in all processes that it reaches.
+    pub const REQUEST_ID: &str = "x-request-id";
+    pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+    /// `true` if the response repeats the outcome of an earlier request with the same key.
+    pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
+    /// `hit`, `miss` or `bypass`.
+    pub const CACHE: &str = "x-cache";
+}

@@ -1,0 +1,234 @@
+//! Reads of the replicated state. Each kind of query has its own type of output.
+//!
+//! Queries of different kinds travel to the leader in one request, so that one quorum round confirms them all. On the way
+//! they are a [`Query`], and their outputs a [`QueryResult`]; [`TypedQuery`] converts at both ends.
+
+use std::ops::{Bound, Deref};
+
+use bazaar_shop::{
+    basket::{Basket, RejectedLines},
+    codec,
+    feed::{Event, Progress},
+    filter::{AccountFilter, OpenHolds},
+    inventory::{AccountPosition, Stock},
+    order::{Order, StoredOutcome},
+    values::{AccountId, IdempotencyKey, StockName, Timestamp},
+    version::ClusterVersion,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    error::{ApiError, ErrorKind},
+    limits::READS_ORDERS_MAX,
+};
+
+/// An order as a read finds it: its record, which never changes, and what has happened to it since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadOrder {
+    pub record: Order,
+    /// How many units have been returned so far; 0 for a sell.
+    pub returned: u64,
+}
+
+impl Deref for ReadOrder {
+    type Target = Order;
+
+    fn deref(&self) -> &Order {
+        &self.record
+    }
+}
+
+/// The order with this number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderByNumber(pub u64);
+
+/// The outcome stored for a key, with its order if it is that of an accepted trade.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutcomeByKey(pub IdempotencyKey);
+
+/// Up to `limit` orders with numbers above `after`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrdersAfter {
+    pub after: u64,
+    pub limit: usize,
+}
+
+/// The order with the highest number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewestOrder;
+
+/// Up to `limit` listed stocks in name order. For lookups while the catalog is unavailable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StocksFrom {
+    pub from: Bound<StockName>,
+    pub limit: usize,
+}
+
+/// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the
+/// leader's index is far behind its orders.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindOrders {
+    pub name: Option<StockName>,
+    pub account: AccountFilter,
+    pub after: u64,
+    pub before: u64,
+    pub newest_first: bool,
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundOrders {
+    /// With both a name and an account, there can be fewer than the limit although more follow.
+    pub orders: Vec<ReadOrder>,
+    /// The `after` of the next page, or its `before` if the newest come first. `None` on the last page.
+    pub next: Option<u64>,
+    pub log_index: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BasketById(pub u64);
+
+/// Up to `limit` events with numbers above `after`. A page ends early when its events are about many stocks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindEvents {
+    pub name: Option<StockName>,
+    pub account: AccountFilter,
+    pub after: u64,
+    /// Skips the events before the first one with this time or a later one.
+    pub since: Option<Timestamp>,
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundEvents {
+    pub events: Vec<Event>,
+    /// The time of the event after which the search began. By this, a frontend notices that its copy of the feed does not
+    /// come from this log.
+    pub previous_time: Option<Timestamp>,
+    /// The `after` of the next page; `None` on the last page.
+    pub next: Option<u64>,
+    /// The end of the feed.
+    pub end: Progress,
+}
+
+/// Why the basket with this key was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedLinesOf(pub IdempotencyKey);
+
+/// Up to `limit` positions of an account, in name order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PositionsOf {
+    pub account: AccountId,
+    pub after: Option<StockName>,
+    pub limit: usize,
+}
+
+/// The stocks, including removed ones, that the entries after this log index have changed, as of the page's log index.
+/// There is no page if the leader no longer has these changes in memory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StocksChangedAfter(pub u64);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// Whether more items follow.
+    pub more: bool,
+    /// The log index at which the page was read.
+    pub log_index: u64,
+}
+
+impl<T> Page<T> {
+    /// The first `limit` items. Takes one more from `items`, to learn whether more follow.
+    pub fn new(items: impl IntoIterator<Item = T>, limit: usize, log_index: u64) -> Self {
+        let mut rest = items.into_iter();
+        Self { items: rest.by_ref().take(limit).collect(), more: rest.next().is_some(), log_index }
+    }
+}
+
+/// The encoded output of a query.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryResult(bytes::Bytes);
+
+pub trait TypedQuery: Clone + Into<Query> {
+    type Output: Serialize + DeserializeOwned;
+
+    fn encode_output(&self, output: &Self::Output) -> QueryResult {
+        QueryResult(codec::encode(output).into())
+    }
+
+    /// # Errors
+    /// `internal` if the bytes are corrupt.
+    fn decode_output(&self, result: &QueryResult) -> Result<Self::Output, ApiError> {
+        codec::decode(&result.0)
+            .map_err(|error| ApiError::new(ErrorKind::Internal, format!("cannot read the leader's response: {error}")))
+    }
+}
+
+macro_rules! queries {
+    ($($variant:ident($query:ty) -> $output:ty,)*) => {
+        /// Any query. Add new variants at the end, because their position is their code in requests.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Query {
+            $($variant($query),)*
+        }
+        $(
+            impl TypedQuery for $query {
+                type Output = $output;
+            }
+            impl From<$query> for Query {
+                fn from(query: $query) -> Self {
+                    Self::$variant(query)
+                }
+            }
+        )*
+    };
+}
+
+queries! {
+    Order(OrderByNumber) -> Option<ReadOrder>,
+    Outcome(OutcomeByKey) -> Option<(StoredOutcome, Option<ReadOrder>)>,
+    Orders(OrdersAfter) -> Page<ReadOrder>,
+    Newest(NewestOrder) -> Option<ReadOrder>,
+    Stocks(StocksFrom) -> Page<Stock>,
+    Find(FindOrders) -> Option<FoundOrders>,
+    Basket(BasketById) -> Option<Basket>,
+    Holds(OpenHolds) -> Page<Basket>,
+    Positions(PositionsOf) -> Page<(StockName, AccountPosition)>,
+    Changed(StocksChangedAfter) -> Option<Page<Stock>>,
+    Rejected(RejectedLinesOf) -> Option<RejectedLines>,
+    Events(FindEvents) -> FoundEvents,
+}
+
+/// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
+const BASKET_ITEMS: usize = 16;
+
+impl Query {
+    /// The largest number of orders or stocks in the output, but at least 1.
+    pub fn items_max(&self) -> usize {
+        match self {
+            Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
+            Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
+            Self::Find(FindOrders { name: Some(_), account, .. }) if *account != AccountFilter::Any => READS_ORDERS_MAX,
+            Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
+            // There can be more, so it gets a request to itself.
+            Self::Changed(_) => READS_ORDERS_MAX,
+            Self::Basket(_) | Self::Rejected(_) => BASKET_ITEMS,
+            Self::Events(FindEvents { name: None, account: AccountFilter::Any, since: None, limit, .. }) => {
+                (*limit).max(8 * BASKET_ITEMS)
+            }
+            // It may search.
+            Self::Events(_) => READS_ORDERS_MAX,
+            Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
+        }
+    }
+
+    /// The cluster version from which every leader can decode this query.
+    pub fn min_version(&self) -> ClusterVersion {
+        // No wildcards: whoever adds a variant must choose its version.
+        match self {
+            Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 1,
+            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 1,
+            Self::Rejected(_) | Self::Events(_) => 1,
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The Raft state and the log of a replica as JSON.
+
+use bazaar_shop::values::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::{
+    ReplicaId,
+    api::{DigestView, MemberView, Role},
+    status::events::RaftEvent,
+};
+
+/// The Raft state of one replica, as the replica itself knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RaftView {
+    /// The newest events, oldest first.
+    // First, so that they do not push the rest out of a terminal.
+    pub events: Vec<RaftEvent>,
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    pub cluster_id: String,
+    pub role: Role,
+    pub term: u64,
+    pub vote: VoteView,
+    #[schema(value_type = Option<u64>, required, minimum = 1)]
+    pub leader: Option<ReplicaId>,
+    pub log: LogView,
+    /// The last log entry that the newest snapshot covers.
+    #[schema(required)]
+    pub snapshot: Option<LogPosition>,
+    /// Why the replica cannot take snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_problem: Option<String>,
+    pub membership: MembershipView,
+    /// On the leader: how far the other members are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub followers: Vec<FollowerView>,
+    /// On the leader: milliseconds since the newest message that a quorum has acknowledged was sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum_ack_age_ms: Option<u64>,
+    /// On the leader: trades up to this log index may be answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<u64>,
+    /// On the leader: the catalog shows the stocks as of this log index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog_exposed: Option<u64>,
+    pub disk: DiskView,
+    /// The digest over all orders.
+    pub digest: DigestView,
+}
+
+/// The replica's vote in its term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VoteView {
+    pub term: u64,
+    #[serde(rename = "for")]
+    #[schema(value_type = u64)]
+    pub candidate: ReplicaId,
+    /// Whether a quorum voted the same way.
+    pub committed: bool,
+}
+
+/// A log entry, by its term and index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LogPosition {
+    pub term: u64,
+    pub index: u64,
+}
+
+/// The extent of a replica's log, and the terms of its entries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LogView {
+    /// Index of the first entry that is left.
+    #[schema(required)]
+    pub first: Option<u64>,
+    /// Index of the last entry.
+    #[schema(required)]
+    pub last: Option<u64>,
+    /// The last entry that this replica knows to be committed. A follower learns that later than the leader.
+    #[schema(required)]
+    pub committed: Option<LogPosition>,
+    #[schema(required)]
+    pub applied: Option<LogPosition>,
+    #[schema(required)]
+    pub purged: Option<LogPosition>,
+    /// The first entry of each term in the log, oldest first. If that entry is purged, the first one that is left.
+    pub terms: Vec<LogPosition>,
+}
+
+impl LogView {
+    /// The entry at an index; `None` if it is purged, or if the log ends before it.
+    pub fn entry(&self, index: u64) -> Option<LogPosition> {
+        let term = self.terms.iter().rfind(|first| first.index <= index)?.term;
+        if Some(index) <= self.last { Some(LogPosition { term, index }) } else { None }
+    }
+
+    /// Whether this replica knows that the index is committed.
+    pub fn is_committed(&self, index: u64) -> bool {
+        self.committed.is_some_and(|committed| index <= committed.index)
+    }
+
+    /// What this log proves about an entry of any replica. A committed entry never changes, so the result stays true
+    /// however old this view is.
+    fn judge(&self, entry: LogPosition) -> Option<EntryState> {
+        let committed = self.committed?;
+        if entry.index > committed.index {
+            // Terms never fall within a log. So no later leader can have an older term after this committed entry.
+            return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
+        }
+        // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
+        match (self.entry(entry.index), self.purged) {
+            (Some(own), _) if own.term == entry.term => Some(EntryState::Committed),
+            (Some(_), _) => Some(EntryState::Conflicting),
+            // The leader that wrote the last purged entry had all earlier ones of its own term.
+            (None, Some(purged)) if purged.term == entry.term => Some(EntryState::Committed),
+            (None, Some(purged)) if purged.term < entry.term => Some(EntryState::Conflicting),
+            (None, _) => Some(EntryState::Unknown),
+        }
+    }
+}
+
+/// What has become of a log entry, according to all replicas that could be asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EntryState {
+    /// It can never be lost. The replica that holds this copy may not know that yet.
+    Committed,
+    /// No replica knows it to be committed. It will be committed or overwritten.
+    Uncommitted,
+    /// It contradicts the committed log, and will be overwritten.
+    Conflicting,
+    /// It was committed or replaced long ago. The replicas that knew which have purged that part of their logs.
+    Unknown,
+}
+
+impl EntryState {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Committed => "committed",
+            Self::Uncommitted => "uncommitted",
+            Self::Conflicting => "conflicting",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Compares an entry with the committed part of each log.
+    pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
+        let findings = logs.into_iter().filter_map(|log| log.judge(entry));
+        findings.min_by_key(|state| *state == Self::Unknown).unwrap_or(Self::Uncommitted)
+    }
+}
+
+/// The members, and the log entry that made them so.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MembershipView {
+    #[schema(required)]
+    pub set_at: Option<LogPosition>,
+    pub members: Vec<MemberView>,
+}
+
+/// Another member, as the replica sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FollowerView {
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    pub incarnation: u64,
+    /// Index of the last log entry that the follower is known to have.
+    #[schema(required)]
+    pub matched: Option<u64>,
+    /// Log entries that the follower lacks.
+    #[schema(required)]
+    pub lag: Option<u64>,
+    /// For how many milliseconds the follower has lacked the first of them.
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
+    /// Why the follower does not respond or catch up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// Disk space that a replica uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DiskView {
+    /// The size of the log's files.
+    pub log_bytes: u64,
+    /// The size of the state's files. The newest orders are only in the log and in memory.
+    pub state_bytes: u64,
+    /// That size, divided by the number of orders in those files. `null` while they have none.
+    #[schema(required)]
+    pub state_bytes_per_order: Option<u64>,
+}
+
+/// An entry in the response to `GET /admin/log`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EntryView {
+    pub index: u64,
+    pub term: u64,
+    /// Whether this replica knows that the entry is committed. If not, a new leader may still overwrite it.
+    pub committed: bool,
+    /// `blank`, `membership`, `expiry` (of holds), the kind of its operations (`trades`, `listings`,
+    /// `baskets`, `returns`), or `mixed`.
+    pub kind: String,
+    /// When the leader received the items.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<Timestamp>,
+    #[serde(default)]
+    #[schema(value_type = Vec<Object>, required)]
+    pub items: Vec<Value>,
+}
+
+/// The log of a stopped replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedLog {
+    /// `None`, like `replica` and `incarnation`, if the log has no owner yet.
+    pub cluster_id: Option<String>,
+    pub replica: Option<ReplicaId>,
+    pub incarnation: Option<u64>,
+    pub vote: Option<StoppedVote>,
+    /// `None`, like `last`, if the log is empty.
+    pub first: Option<u64>,
+    pub last: Option<u64>,
+    /// The last entry that this replica knew to be committed.
+    pub committed: Option<LogPosition>,
+    pub purged: Option<LogPosition>,
+    pub applied: Option<LogPosition>,
+    pub entries: Vec<StoppedEntry>,
+    /// Why the log lacks entries or a vote that it once had.
+    pub damage: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedVote {
+    pub term: u64,
+    pub voted_for: ReplicaId,
+    /// Whether this replica knows that `voted_for` became the leader.
+    pub committed: bool,
+}
+
+/// An entry, or the reason why it cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum StoppedEntry {
+    Entry(EntryView),
+    Unreadable { index: u64, error: String },
+}
+
+impl StoppedLog {
+    /// How many of `entries` cannot be read.
+    pub fn unreadable(&self) -> usize {
+        self.entries.iter().filter(|entry| matches!(entry, StoppedEntry::Unreadable { .. })).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(term: u64, index: u64) -> LogPosition {
+        LogPosition { term, index }
+    }
+
+    /// Term 1 is purged up to index 4, term 3 begins at index 8, and the entries up to 10 of 12 are committed.
+    fn leader() -> LogView {
+        LogView {
+            first: Some(5),
+            last: Some(12),
+            committed: Some(at(3, 10)),
+            applied: None,
+            purged: Some(at(1, 4)),
+            terms: vec![at(1, 5), at(3, 8)],
+        }
+    }
+
+    #[test]
+    fn an_entry_has_the_term_that_began_last_before_it() {
+        let terms = [4, 5, 7, 8, 12, 13].map(|index| leader().entry(index).map(|entry| entry.term));
+        assert_eq!(terms, [None, Some(1), Some(1), Some(3), Some(3), None]);
+    }
+
+    #[test]
+    fn the_state_of_an_entry_depends_on_its_term_and_not_only_on_its_index() {
+        for (entry, state) in [
+            (at(1, 7), EntryState::Committed),
+            (at(3, 10), EntryState::Committed),
+            (at(3, 11), EntryState::Uncommitted),
+            (at(4, 11), EntryState::Uncommitted),
+            (at(1, 8), EntryState::Conflicting),
+            (at(2, 20), EntryState::Conflicting),
+            (at(1, 2), EntryState::Committed),
+            (at(2, 3), EntryState::Conflicting),
+            (at(0, 3), EntryState::Unknown),
+        ] {
+            assert_eq!(EntryState::of(entry, [&leader()]), state, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn one_replica_that_knows_is_enough() {
+        let follower = LogView { committed: Some(at(1, 6)), ..leader() };
+        assert_eq!(EntryState::of(at(3, 9), [&follower]), EntryState::Uncommitted);
+        assert_eq!(EntryState::of(at(3, 9), [&follower, &leader()]), EntryState::Committed);
+    }
+}

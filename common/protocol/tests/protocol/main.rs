@@ -1,0 +1,5 @@
+//! Tests of the trade rule and of the formats of records, errors and configuration files.
+
+mod delay_budget;
+mod imports;
+mod records;

@@ -1,0 +1,234 @@
+//! Records, errors and configuration files.
+
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::{ErrorBody, trade_result},
+    config::{ClusterConfig, stocks_file::parse_stocks},
+    text::command_line,
+};
+use bazaar_shop::{
+    Cents, Command, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp, Trade,
+    codec::{DecodeError, RECORD_VERSION, decode, encode},
+    digest::Digest,
+    order::Decision,
+};
+use proptest::prelude::*;
+
+fn order(number: u64) -> Order {
+    Order {
+        legacy_side: None,
+        number,
+        key: IdempotencyKey::new("k").unwrap(),
+        name: StockName::new("S").unwrap(),
+        side: Side::Buy,
+        quantity: Quantity::new(3).unwrap(),
+        price: Cents::new(1_599).unwrap(),
+        stock_version: 2,
+        log_index: 7,
+        time: Timestamp::from_millis(5),
+        reference: None,
+        account: None,
+        basket: None,
+        returns: None,
+        restock: true,
+        other_events: 0,
+    }
+}
+
+#[test]
+fn records_begin_with_their_version_and_round_trip() {
+    let bytes = encode(&order(1));
+    assert_eq!(bytes[0], RECORD_VERSION);
+    assert_eq!(decode::<Order>(&bytes).unwrap(), order(1));
+}
+
+#[test]
+fn records_with_another_version_or_length_are_rejected() {
+    let mut bytes = encode(&order(1));
+    bytes.push(0);
+    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Trailing(1))));
+    bytes.truncate(bytes.len() - 2);
+    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Damaged(_))));
+    bytes[0] = RECORD_VERSION + 1;
+    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Version { .. })));
+    assert!(matches!(decode::<Order>(&[]), Err(DecodeError::Empty)));
+}
+
+proptest! {
+    #[test]
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        let _ = decode::<Command>(&bytes);
+        let _ = decode::<Order>(&bytes);
+    }
+
+    #[test]
+    fn trades_round_trip(keys in prop::collection::vec("[ -~]{1,255}", 0..20), quantity in 1..1_000_000_000_u64) {
+        let name = StockName::new("S").unwrap();
+        let quantity = Quantity::new(quantity).unwrap();
+        let trades = keys.iter().map(|key| Trade::new(IdempotencyKey::new(key).unwrap(), name, Side::Sell, quantity));
+        let command = Command::new(trades.collect());
+        prop_assert_eq!(decode::<Command>(&encode(&command)).unwrap(), command);
+    }
+}
+
+#[test]
+fn the_digest_depends_on_all_orders_and_their_sequence() {
+    let start = Digest::default();
+    let one_two = start.extended(&order(1)).extended(&order(2));
+    assert_ne!(one_two, start.extended(&order(2)).extended(&order(1)));
+    assert_ne!(one_two, start.extended(&order(1)));
+    let changed = Order { stock_version: 3, ..order(2) };
+    assert_ne!(one_two, start.extended(&order(1)).extended(&changed));
+}
+
+#[test]
+fn the_message_stock_not_found_is_unchanged() {
+    assert_eq!(ApiError::from(Rejection::StockNotFound).message, "stock not found");
+    let body = serde_json::to_value(ErrorBody { error: Rejection::StockNotFound.into() }).unwrap();
+    let wanted = serde_json::json!({ "error": {
+        "code": 404, "message": "stock not found", "kind": "stock_not_found", "outcome": "not_applied",
+    }});
+    assert_eq!(body, wanted);
+}
+
+#[test]
+fn error_kinds_have_the_same_name_as_in_json() {
+    for kind in [ErrorKind::InvalidRequest, ErrorKind::KeyReused, ErrorKind::NoQuorum, ErrorKind::OutcomeUnknown] {
+        assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
+    }
+}
+
+#[test]
+fn a_replay_gets_the_same_answer() {
+    let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
+    let (fresh, first) = trade_result(&Decision::Fresh(outcome));
+    let (replayed, again) = trade_result(&Decision::Replayed(outcome));
+    assert_eq!((fresh, replayed), (false, true));
+    assert_eq!(first, again);
+    assert_eq!(trade_result(&Decision::KeyReused).1.unwrap_err().code, 422);
+}
+
+const CONFIG: &str = include_str!("../../../../config/cluster.toml");
+const STOCKS: &str = include_str!("../../../../config/stocks.toml");
+
+#[test]
+fn the_default_configuration_has_the_documented_addresses() {
+    let config = ClusterConfig::parse(CONFIG).unwrap();
+    assert_eq!(config.frontend.public.to_string(), "127.0.0.1:8080");
+    assert_eq!(config.catalog.service.port(), 8087);
+    let ports: Vec<_> = config
+        .replicas
+        .iter()
+        .map(|replica| (replica.id, replica.service.port(), replica.peers.port(), replica.admin.port()))
+        .collect();
+    assert_eq!(ports, [(1, 16006, 16016, 16026), (2, 16007, 16017, 16027), (3, 16008, 16018, 16028)]);
+    assert_eq!((config.frontend.cache_size, config.frontend.health_check_interval_ms), (20_000, 500));
+    assert_eq!(config.quorum(), 2);
+}
+
+#[test]
+fn the_default_stocks_include_the_original_four() {
+    let listings = parse_stocks(STOCKS).unwrap();
+    assert_eq!(listings.len(), 10);
+    for name in ["GameStart", "RottenFishCo", "BoarCo", "MenhirCo"] {
+        assert!(listings.iter().any(|listing| listing.name.as_str() == name), "{name}");
+    }
+}
+
+const REPLICA: &str =
+    "[[replica]]\nid = 1\nservice = \"127.0.0.1:1\"\npeers = \"127.0.0.1:2\"\nadmin = \"127.0.0.1:3\"\n";
+
+fn config_error(settings: &str) -> String {
+    ClusterConfig::parse(&format!("{settings}\n{REPLICA}")).unwrap_err().to_string()
+}
+
+#[test]
+fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
+    for (settings, expected) in [
+        (
+            "[frontend]\ntrade_deadline_ms = \"5s\"",
+            "line 2: frontend.trade_deadline_ms: expected milliseconds as a whole number, got \"5s\"",
+        ),
+        ("[frontend]\ncache_size = 1.5", "line 2: frontend.cache_size: expected a whole number, got 1.5"),
+        ("[frontend]\nui = \"on\"", "line 2: frontend.ui: expected a boolean, got \"on\""),
+        ("frontend = 1", "line 1: frontend: expected a table, got 1"),
+        (
+            "[frontend]\nread_consistency = \"weak\"",
+            "line 2: frontend.read_consistency: expected `strong` or `stale-ok`, got weak",
+        ),
+        (
+            "[frontend]\npublic = \"localhost:80\"",
+            "line 2: frontend.public: expected an IP address with a port, such as 127.0.0.1:8080, got \"localhost:80\"",
+        ),
+        (
+            "\n[catalog]\nservice = \"a b:1\"",
+            "line 3: catalog.service: expected HOST:PORT, such as 127.0.0.1:8080 or shop.example:8080, got \"a b:1\"",
+        ),
+        (
+            "[leases]\nttl = 100",
+            "line 2: leases: unknown setting `ttl`, expected one of `ttl_ms`, `renew_ms`, `margin_percent`",
+        ),
+        ("[leases]\nttl_ms = 250", "leases.ttl_ms: expected at least 3 * leases.renew_ms (300), got 250"),
+        ("[raft]\nheartbeat_ms = 0", "raft.heartbeat_ms: expected at least 1, got 0"),
+        (REPLICA, "replica.id: two replicas have the id 1"),
+        (
+            "[catalog]\nservice = \"127.0.0.1:2\"",
+            "catalog.service and peers of replica 1 have the same address 127.0.0.1:2",
+        ),
+    ] {
+        assert_eq!(config_error(settings), expected);
+    }
+    let wrong_file = config_error(STOCKS);
+    assert!(wrong_file.starts_with("line 3: unknown setting `stock`, expected one of `frontend`"), "{wrong_file}");
+    assert!(config_error("[frontend").starts_with("line 1: "));
+    assert!(ClusterConfig::parse("").unwrap_err().to_string().starts_with("no replicas"));
+}
+
+#[test]
+fn stocks_are_the_same_in_toml_and_in_csv() {
+    let toml = "[[stock]]\nname = \"A\"\nprice = 1.5\nquantity = 1_000\nmax_quantity = 2000\n\n\
+                [[stock]]\nname = \"B\"\nprice = 2\nquantity = 0\n";
+    let csv =
+        "\u{feff}# from a spreadsheet\r\nName,Quantity,Price,max_quantity\r\n\"A\", 1000, 1.50, 2000\r\n\r\nB,0,2,\r\n";
+    let stocks = parse_stocks(toml).unwrap();
+    assert_eq!(parse_stocks(csv).unwrap(), stocks);
+    let commands: Vec<String> = stocks.iter().map(command_line).collect();
+    let first = "bazaar stocks add A --price 1.50 --quantity 1000 --max-quantity 2000";
+    assert_eq!(commands, [first, "bazaar stocks add B --price 2.00 --quantity 0"]);
+}
+
+#[test]
+fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
+    let error = |text: &str| parse_stocks(text).unwrap_err().to_string();
+    let toml = "[[stock]]\nname = \"A#B\"\nprice = 1.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
+    let expected = [
+        "line 2: stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&, got \"A#B\"",
+        "line 3: price must be from 0 to 1000000000, with at most two decimals, got \"1.005\"",
+        "line 4: expected a whole number from 0 to 1000000000000000, got \"-1\"",
+        "line 5: price is missing",
+        "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account",
+    ];
+    assert_eq!(error(toml), expected.join("; "));
+    let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";
+    let expected = [
+        "line 3: expected 4 values like in the header, got 3",
+        "line 4: expected a whole number from 1 to 1000000000000000, got \"0\"",
+        "line 5: price must be from 0 to 1000000000, with at most two decimals, got \"free\"",
+        "line 6: the quantity of 7 exceeds max_quantity, which is 5",
+        "line 7: stock A is already in line 2",
+    ];
+    assert_eq!(error(csv), expected.join("; "));
+    for empty in ["", "# nothing\n", "name,price,quantity\n", "stock = []"] {
+        assert!(error(empty).starts_with("no stocks"), "{empty:?}");
+    }
+    assert!(error("[[stock]]\nname = ").starts_with("line 2: "));
+    assert_eq!(error("[[stocks]]"), "line 1: expected [[stock]], got \"stocks\"");
+}
+
+#[test]
+fn an_error_tells_the_client_the_available_quantity_or_the_price() {
+    assert_eq!(ApiError::from(Rejection::InsufficientQuantity { available: 3 }).available, Some(3));
+    assert_eq!(ApiError::from(Rejection::NotABuy).available, Some(0));
+    let price = Cents::new(7).unwrap();
+    assert_eq!(ApiError::from(Rejection::PriceLimit { price }).price, Some(price));
+}

@@ -1,0 +1,390 @@
+//! The format of backup files.
+//!
+//! ```text
+//! header   "BAZAARBK", format (u32), length of the manifest (u32), manifest (JSON), CRC-32 of all these (u32)
+//! files    the content of each file, in the order of the manifest, which has their sizes and CRC-32
+//! trailer  BLAKE3 of header and files (32 bytes)
+//! ```
+//!
+//! Numbers are big-endian. The trailer detects any damage; the other checksums locate it.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fs::File,
+    io::{self, Cursor, Read, Write},
+    os::fd::AsFd as _,
+    path::Path,
+};
+
+use bazaar_protocol::{ReplicaId, status::raft_view::LogPosition};
+use bazaar_shop::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
+
+pub const MAGIC: [u8; 8] = *b"BAZAARBK";
+/// In place of a file name: standard input or standard output.
+pub const STANDARD_STREAM: &str = "-";
+const FORMAT: u32 = 1;
+/// Enough for a snapshot with the maximum number of files.
+const MANIFEST_BYTES_MAX: u32 = 64 * 1024 * 1024;
+const READ_BYTES: usize = 256 * 1024;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub cluster_id: String,
+    /// The replica that wrote the backup.
+    pub replica: ReplicaId,
+    /// Term of the last applied log entry.
+    pub term: u64,
+    /// Index of the last applied log entry.
+    pub index: u64,
+    /// The number of orders.
+    pub orders: u64,
+    /// The digest over all orders, in hexadecimal.
+    pub digest: String,
+    /// Seconds since 1970, by the replica's clock.
+    pub taken_unix_s: u64,
+    /// The format of the replica's data directory.
+    pub data_format: u32,
+    /// The files of the state database.
+    pub files: Vec<SnapshotFile>,
+}
+
+/// A backup whose checksums are all correct.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Verified {
+    #[serde(flatten)]
+    pub manifest: Manifest,
+    /// The size of the file.
+    pub bytes: u64,
+    /// The BLAKE3 checksum in the trailer, in hexadecimal.
+    pub checksum: String,
+}
+
+/// A new cluster with the data of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restored {
+    pub cluster_id: String,
+    pub replicas: Vec<ReplicaId>,
+    /// This field and the next ones describe the old cluster, as in a [`Manifest`].
+    pub from_cluster_id: String,
+    pub term: u64,
+    pub index: u64,
+    pub orders: u64,
+    pub digest: String,
+}
+
+/// A new cluster with the data of stopped replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovered {
+    #[serde(flatten)]
+    pub restored: Restored,
+    /// Whether it is certain to have everything that was acknowledged.
+    pub complete: bool,
+    /// The newest log first.
+    pub sources: Vec<RecoverySource>,
+    /// States, log entries and folders that were not used, each with the reason.
+    pub skipped: Vec<String>,
+    /// The voters of the old cluster of which no intact log was read.
+    pub unread_voters: BTreeSet<ReplicaId>,
+    /// The newest entry of which the sources know, if the recovery did not reach it.
+    pub lost_through: Option<LogPosition>,
+    /// The number of orders that a source knew to be committed.
+    pub committed_orders: u64,
+    pub last_order_time: Option<Timestamp>,
+}
+
+/// A data directory that a recovery has read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoverySource {
+    pub directory: String,
+    pub replica: Option<ReplicaId>,
+    /// The last entry that can be read.
+    pub log_end: Option<LogPosition>,
+    /// Why the log may have been longer.
+    pub damage: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    #[error("not a bazaar backup")]
+    Foreign,
+    #[error("backup format {0} is not supported; this version reads format {FORMAT}")]
+    OtherFormat(u32),
+    #[error("truncated: the file ends in {0}")]
+    Truncated(String),
+    #[error("damaged: {0}")]
+    Damaged(String),
+    #[error("cannot read the file: {0}")]
+    Unreadable(io::Error),
+    #[error("cannot write the restored files: {0}")]
+    Unwritable(io::Error),
+}
+
+/// The source of the files in a backup.
+pub trait Files {
+    type File: Read;
+
+    fn open(&mut self, file: &SnapshotFile) -> io::Result<Self::File>;
+}
+
+impl Files for SnapshotDir {
+    type File = File;
+
+    fn open(&mut self, file: &SnapshotFile) -> io::Result<File> {
+        File::open(self.path.join(&file.name))
+    }
+}
+
+/// The destination of the files in a backup.
+pub trait Sink {
+    type File: Write;
+
+    /// Creates a file. Its name is unique and contains no path separators.
+    fn create(&mut self, file: &SnapshotFile) -> io::Result<Self::File>;
+}
+
+impl Sink for SnapshotDir {
+    type File = File;
+
+    fn create(&mut self, file: &SnapshotFile) -> io::Result<File> {
+        File::create_new(self.path.join(&file.name))
+    }
+}
+
+/// Discards the files, to check a backup only.
+#[derive(Debug)]
+pub struct NullSink;
+
+impl Sink for NullSink {
+    type File = io::Sink;
+
+    fn create(&mut self, _file: &SnapshotFile) -> io::Result<io::Sink> {
+        Ok(io::sink())
+    }
+}
+
+/// Reading from an `Archive` produces the bytes of the backup file. One source file is open at a time.
+#[derive(Debug)]
+pub struct Archive<F: Files> {
+    files: F,
+    remaining: VecDeque<SnapshotFile>,
+    part: Part<F::File>,
+    hasher: blake3::Hasher,
+}
+
+#[derive(Debug)]
+enum Part<R> {
+    Header(Cursor<Vec<u8>>),
+    File(io::Take<R>),
+    Trailer(Cursor<Vec<u8>>),
+}
+
+impl<F: Files> Archive<F> {
+    pub fn new(manifest: &Manifest, files: F) -> io::Result<Self> {
+        check_manifest(&manifest.files)?;
+        Ok(Self {
+            files,
+            remaining: manifest.files.iter().cloned().collect(),
+            part: Part::Header(Cursor::new(header(manifest)?)),
+            hasher: blake3::Hasher::new(),
+        })
+    }
+
+    fn next_part(&mut self) -> io::Result<Part<F::File>> {
+        if let Part::File(file) = &self.part
+            && file.limit() > 0
+        {
+            let message = format!("a file became {} bytes shorter while it was read", file.limit());
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
+        }
+        match self.remaining.pop_front() {
+            Some(file) => Ok(Part::File(self.files.open(&file)?.take(file.bytes))),
+            None => Ok(Part::Trailer(Cursor::new(self.hasher.finalize().as_bytes().to_vec()))),
+        }
+    }
+}
+
+impl<F: Files> Read for Archive<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while !buffer.is_empty() {
+            let read = match &mut self.part {
+                Part::Header(header) => header.read(buffer)?,
+                Part::File(file) => file.read(buffer)?,
+                Part::Trailer(trailer) => return trailer.read(buffer),
+            };
+            if read > 0 {
+                self.hasher.update(&buffer[..read]);
+                return Ok(read);
+            }
+            self.part = self.next_part()?;
+        }
+        Ok(0)
+    }
+}
+
+fn header(manifest: &Manifest) -> io::Result<Vec<u8>> {
+    let manifest = serde_json::to_vec(manifest).expect("a manifest is plain JSON");
+    let length = u32::try_from(manifest.len()).ok().filter(|length| *length <= MANIFEST_BYTES_MAX);
+    let length = length.ok_or_else(|| io::Error::other("the manifest of the backup is too large"))?;
+    let mut header = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &manifest].concat();
+    let crc32 = crc32fast::hash(&header);
+    header.extend_from_slice(&crc32.to_be_bytes());
+    Ok(header)
+}
+
+/// Opens a backup file, or standard input for [`STANDARD_STREAM`].
+pub fn open_backup(path: &Path) -> io::Result<File> {
+    if path.as_os_str() == STANDARD_STREAM {
+        Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+    } else {
+        File::open(path)
+    }
+}
+
+/// Reads and verifies a backup, and writes its files to `sink`. If this fails, the written files must not be used.
+pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified, ArchiveError> {
+    let mut input = Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 };
+    let manifest = read_header(&mut input)?;
+    let mut buffer = vec![0; READ_BYTES];
+    for file in &manifest.files {
+        read_file(&mut input, file, sink, &mut buffer)?;
+    }
+    let expected = input.hasher.finalize();
+    let mut trailer = [0; blake3::OUT_LEN];
+    input.read_all(&mut trailer, "the final checksum")?;
+    if trailer != *expected.as_bytes() {
+        return Err(ArchiveError::Damaged("the final checksum is wrong".into()));
+    }
+    if input.read_some(&mut [0])? > 0 {
+        return Err(ArchiveError::Damaged("there are more bytes after the final checksum".into()));
+    }
+    Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
+}
+
+/// Reads only the beginning of a backup. The rest is not verified.
+pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
+    read_header(&mut Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 })
+}
+
+fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
+    let mut magic = [0; MAGIC.len()];
+    let found = input.read_up_to(&mut magic)?;
+    if magic[..found] != MAGIC[..found] {
+        return Err(ArchiveError::Foreign);
+    }
+    if found < magic.len() {
+        return Err(truncated_header());
+    }
+    let format = input.read_u32()?;
+    let length = input.read_u32()?;
+    if format != FORMAT {
+        return Err(ArchiveError::OtherFormat(format));
+    }
+    if length > MANIFEST_BYTES_MAX {
+        return Err(ArchiveError::Damaged("the manifest is too large".into()));
+    }
+    let mut text = Vec::new();
+    // `length` may be wrong, so allocate memory only for bytes that exist.
+    let read = input.by_ref().take(length.into()).read_to_end(&mut text).map_err(ArchiveError::Unreadable)?;
+    if read < length as usize {
+        return Err(truncated_header());
+    }
+    let header = [&MAGIC[..], &format.to_be_bytes(), &length.to_be_bytes(), &text].concat();
+    if input.read_u32()? != crc32fast::hash(&header) {
+        return Err(ArchiveError::Damaged("the checksum of the header is wrong".into()));
+    }
+    let damaged = |error: &dyn std::error::Error| ArchiveError::Damaged(format!("invalid manifest: {error}"));
+    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
+    check_manifest(&manifest.files).map_err(|error| damaged(&error))?;
+    Ok(manifest)
+}
+
+fn read_file<S: Sink>(
+    input: &mut Input<impl Read>,
+    file: &SnapshotFile,
+    sink: &mut S,
+    buffer: &mut [u8],
+) -> Result<(), ArchiveError> {
+    let mut output = sink.create(file).map_err(ArchiveError::Unwritable)?;
+    let mut hasher = crc32fast::Hasher::new();
+    let mut remaining = file.bytes;
+    while remaining > 0 {
+        let length = usize::try_from(remaining).unwrap_or(usize::MAX).min(buffer.len());
+        let read = input.read_some(&mut buffer[..length])?;
+        if read == 0 {
+            return Err(ArchiveError::Truncated(format!(
+                "file '{}', of which {remaining} bytes are missing",
+                file.name
+            )));
+        }
+        hasher.update(&buffer[..read]);
+        output.write_all(&buffer[..read]).map_err(ArchiveError::Unwritable)?;
+        remaining -= read as u64;
+    }
+    output.flush().map_err(ArchiveError::Unwritable)?;
+    if hasher.finalize() == file.crc32 {
+        Ok(())
+    } else {
+        Err(ArchiveError::Damaged(format!("the checksum of file '{}' is wrong", file.name)))
+    }
+}
+
+fn truncated_header() -> ArchiveError {
+    ArchiveError::Truncated("the header".into())
+}
+
+/// Counts and hashes the bytes that are read.
+struct Input<R> {
+    inner: R,
+    hasher: blake3::Hasher,
+    bytes: u64,
+}
+
+impl<R: Read> Read for Input<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buffer)?;
+        self.hasher.update(&buffer[..read]);
+        self.bytes += read as u64;
+        Ok(read)
+    }
+}
+
+impl<R: Read> Input<R> {
+    /// Reads at least one byte; returns 0 at the end.
+    fn read_some(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
+        loop {
+            match self.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result.map_err(ArchiveError::Unreadable),
+            }
+        }
+    }
+
+    /// Fills the buffer, or reads to the end.
+    fn read_up_to(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.read_some(&mut buffer[filled..])? {
+                0 => break,
+                read => filled += read,
+            }
+        }
+        Ok(filled)
+    }
+
+    fn read_all(&mut self, buffer: &mut [u8], part: &str) -> Result<(), ArchiveError> {
+        let found = self.read_up_to(buffer)?;
+        if found == buffer.len() { Ok(()) } else { Err(ArchiveError::Truncated(part.into())) }
+    }
+
+    fn read_u32(&mut self) -> Result<u32, ArchiveError> {
+        let mut bytes = [0; 4];
+        self.read_all(&mut bytes, "the header")?;
+        Ok(u32::from_be_bytes(bytes))
+    }
+}

@@ -1,0 +1,289 @@
+//! Rare calls between processes, as JSON over HTTP. Everything that trades wait for uses a [link](crate::link).
+
+use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc, time::Duration};
+
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use bazaar_protocol::{Address, ApiError, ErrorKind, api::ErrorBody};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::security::tls::{Connector, Tls};
+
+/// TCP and TLS take one round trip each. At 200 ms, this leaves time to repeat a lost first packet.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Well below the idle timeout of the servers, so that no request uses a connection that the server is closing.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a call or the handshake of a link has failed.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum CallError {
+    /// There is no connection. The server did not receive the request.
+    #[error("connection refused")]
+    Refused,
+    /// The TLS handshake failed. The server did not receive the request.
+    #[error("TLS handshake failed: {0}")]
+    Untrusted(rustls::Error),
+    /// The server may have received the request.
+    #[error("timeout")]
+    Timeout,
+    /// The connection failed, or the response is invalid. The server may have received the request.
+    #[error("{0}")]
+    Broken(String),
+    /// The server responded with an error.
+    #[error("{0}")]
+    Api(ApiError),
+}
+
+/// A user's token, and where it may go.
+#[derive(Debug, Clone)]
+pub struct UserToken {
+    /// The value of the header `Authorization`.
+    pub authorization: HeaderValue,
+    /// Whether the user allows it to go to other machines without TLS.
+    pub over_http: bool,
+}
+
+/// Whether a request to this URL could be read on the network: it has no TLS, and leaves this machine. Names other than
+/// `localhost` count as other machines, because their addresses can change.
+pub fn is_exposed(url: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(url) else { return true };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    url.scheme() != "https" && !is_local
+}
+
+/// An HTTP client for calls between processes. Clones share its connections.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    has_tls: bool,
+    client: reqwest::Client,
+    public_hosts: Option<Arc<BTreeMap<String, String>>>,
+    token: Option<UserToken>,
+}
+
+impl Caller {
+    pub fn new() -> Self {
+        Connector::default().caller()
+    }
+
+    fn with(connector: &Connector, builder: reqwest::ClientBuilder) -> Self {
+        let client = builder
+            .tcp_nodelay(true)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .redirect(reqwest::redirect::Policy::none())
+            .build()
+            .expect("the settings are valid");
+        Self { has_tls: connector.is_on(), client, public_hosts: None, token: None }
+    }
+
+    /// For callers outside the cluster's network: [`Self::url`] replaces each of these hosts with its public name.
+    #[must_use]
+    pub fn with_public_hosts(self, hosts: BTreeMap<String, String>) -> Self {
+        Self { public_hosts: Some(Arc::new(hosts)), ..self }
+    }
+
+    pub fn url(&self, address: impl Display, path: &str) -> String {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        if let Some(hosts) = &self.public_hosts
+            && let Ok(address) = address.to_string().parse::<Address>()
+            && let Some(public) = hosts.get(address.host())
+        {
+            return format!("{scheme}://{}{path}", Address::new(public, address.port()));
+        }
+        format!("{scheme}://{address}{path}")
+    }
+
+    /// The client itself, for requests that need more than [`Self::get_json`] and [`Self::post_json`]. It sends no token.
+    pub fn http(&self) -> &reqwest::Client {
+        &self.client
+    }
+
+    /// Begins a `GET`, with the user's token if that may go to this URL.
+    pub fn get(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
+        self.request(Method::GET, url.as_ref())
+    }
+
+    /// Begins a `POST`, with the user's token if that may go to this URL.
+    pub fn post(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
+        self.request(Method::POST, url.as_ref())
+    }
+
+    /// Commands refuse exposed addresses that the user has given. This also covers those that they learn from a response.
+    fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
+        let request = self.client.request(method, url);
+        match &self.token {
+            Some(token) if token.over_http || !is_exposed(url) => {
+                request.headers(HeaderMap::from_iter([(header::AUTHORIZATION, token.authorization.clone())]))
+            }
+            _ => request,
+        }
+    }
+
+    pub async fn get_json<A: DeserializeOwned>(&self, url: &str, timeout: Duration) -> Result<A, CallError> {
+        call(self.get(url).timeout(timeout)).await
+    }
+
+    pub async fn post_json<A: DeserializeOwned>(
+        &self,
+        url: &str,
+        body: &impl Serialize,
+        timeout: Duration,
+    ) -> Result<A, CallError> {
+        call(self.post(url).json(body).timeout(timeout)).await
+    }
+
+    /// Returns a successful response before its body has arrived. Only the connection has a time limit.
+    pub async fn post_for_stream(&self, url: &str, body: &impl Serialize) -> Result<reqwest::Response, CallError> {
+        send(self.post(url).json(body)).await
+    }
+}
+
+impl Tls {
+    /// An HTTP client for calls between processes, with the certificate of this process.
+    pub fn caller(&self) -> Caller {
+        self.connector().caller()
+    }
+}
+
+impl Connector {
+    /// An HTTP client that opens its connections with this connector.
+    pub fn caller(&self) -> Caller {
+        Caller::with(self, self.client_builder())
+    }
+
+    /// The HTTP client of a user's command. It sends the token, and honours `HTTPS_PROXY` and `NO_PROXY`. A proxy never
+    /// gets requests for this machine.
+    pub fn caller_for_user(&self, token: Option<UserToken>) -> Caller {
+        let variable =
+            |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
+        let mut builder = self.client_builder();
+        if let Ok(proxy) = reqwest::Proxy::https(variable("HTTPS_PROXY")) {
+            let direct = reqwest::NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));
+            builder = builder.proxy(proxy.no_proxy(direct));
+        }
+        Caller { token, ..Caller::with(self, builder) }
+    }
+}
+
+impl Default for Caller {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A, CallError> {
+    let body = send(request).await?.bytes().await?;
+    serde_json::from_slice(&body).map_err(|error| CallError::Broken(error.to_string()))
+}
+
+async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, CallError> {
+    // After two processes have swapped their addresses, a connection can lead to the wrong one. If a caller that polls
+    // kept it open, the name would never be resolved again.
+    let response = request.header(header::CONNECTION, "close").send().await?;
+    let status = response.status();
+    if !status.is_success() {
+        return Err(CallError::of_response(status.as_u16(), &response.bytes().await?));
+    }
+    Ok(response)
+}
+
+impl CallError {
+    /// Whether waiting will not help: a certificate, a setting or a data directory is wrong.
+    pub fn needs_operator(&self) -> bool {
+        match self {
+            Self::Untrusted(_) => true,
+            Self::Api(error) => {
+                matches!(error.kind, ErrorKind::WrongCluster | ErrorKind::Forbidden | ErrorKind::InvalidRequest)
+            }
+            Self::Refused | Self::Timeout | Self::Broken(_) => false,
+        }
+    }
+
+    pub(crate) fn of_response(status: u16, body: &[u8]) -> Self {
+        match serde_json::from_slice::<ErrorBody>(body) {
+            Ok(body) => Self::Api(body.error),
+            Err(_) => Self::Broken(format!("unexpected response with status {status}")),
+        }
+    }
+
+    pub(crate) fn of(error: &(dyn Error + 'static), is_timeout: bool, is_connect: bool) -> Self {
+        if let Some(reason) = tls_error(error).filter(|reason| is_connect || rejects_certificate(reason)) {
+            Self::Untrusted(reason.clone())
+        } else if is_timeout {
+            // Even if there was no connection: "timeout" is more helpful than "refused".
+            Self::Timeout
+        } else if is_connect {
+            Self::Refused
+        } else {
+            let mut cause = error;
+            while let Some(source) = cause.source() {
+                cause = source;
+            }
+            Self::Broken(cause.to_string())
+        }
+    }
+}
+
+impl From<reqwest::Error> for CallError {
+    fn from(error: reqwest::Error) -> Self {
+        Self::of(&error, error.is_timeout(), error.is_connect())
+    }
+}
+
+/// Whether the server rejected the client's certificate. In TLS 1.3 the client learns this only after it has sent the
+/// request, which the server does not read.
+fn rejects_certificate(error: &rustls::Error) -> bool {
+    use rustls::AlertDescription as Alert;
+    let rustls::Error::AlertReceived(alert) = error else { return false };
+    matches!(
+        alert,
+        Alert::CertificateRequired
+            | Alert::BadCertificate
+            | Alert::UnsupportedCertificate
+            | Alert::CertificateRevoked
+            | Alert::CertificateExpired
+            | Alert::CertificateUnknown
+            | Alert::UnknownCA
+            // The signature does not fit, because another authority of the same name has made it.
+            | Alert::DecryptError
+    )
+}
+
+/// Finds the TLS error among the causes.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        // The source of an I/O error skips the error that it wraps.
+        let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        let found = error.downcast_ref::<rustls::Error>();
+        if let Some(found) = found.or_else(|| wrapped?.downcast_ref()) {
+            return Some(found);
+        }
+        cause = match wrapped {
+            Some(wrapped) => Some(wrapped),
+            None => error.source(),
+        };
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_leaves_this_machine_without_tls_only_if_the_user_allows_it() {
+        let has_token = |url: &str, over_http| {
+            let token = UserToken { authorization: HeaderValue::from_static("Bearer secret"), over_http };
+            let request = Connector::default().caller_for_user(Some(token)).get(url).build().unwrap();
+            request.headers().contains_key(header::AUTHORIZATION)
+        };
+        for url in ["https://shop.example", "http://LocalHost:1", "http://127.0.0.2", "http://[::1]:1"] {
+            assert!(has_token(url, false), "{url}");
+        }
+        for host in ["10.0.0.1", "[fd00::1]", "localhost.example", "127.0.0.1.example"] {
+            let url = format!("HTTP://{host}");
+            assert!(has_token(&url, true) && !has_token(&url, false), "{url}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Shares the connections of a listener between the addresses of its clients.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    http::fair::{Client, Pool, Share},
+    telemetry::metrics::REFUSED_CONNECTIONS,
+};
+
+/// An idle connection closes within this time. If it does not, it is busy, and the next one is asked.
+const CLOSE_NEXT_AFTER: Duration = Duration::from_millis(50);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Slots {
+    pool: Pool,
+    open: Arc<Mutex<Open>>,
+    shutdown: CancellationToken,
+}
+
+#[derive(Default)]
+struct Open {
+    /// The connections that were not asked to close yet, oldest first.
+    by_client: HashMap<Client, BTreeMap<u64, CancellationToken>>,
+    count: u64,
+}
+
+/// The right to keep a connection open.
+pub(crate) struct Slot {
+    /// Cancelled when the connection must close after its current request: at the shutdown, or to make room.
+    pub(crate) closing: CancellationToken,
+    slots: Slots,
+    number: u64,
+    share: Share,
+}
+
+impl Slots {
+    pub(crate) fn new(connections_max: usize, shutdown: CancellationToken) -> Self {
+        Self { pool: Pool::new(connections_max), open: Arc::default(), shutdown }
+    }
+
+    /// `None` if the client has its share.
+    pub(crate) fn try_take(&self, client: &Client) -> Option<Slot> {
+        self.pool.try_take_one(client).map(|share| self.register(share))
+    }
+
+    /// Closes the oldest connections of the current client until it can open another. Many clients can have one address,
+    /// and the idle connections of one must not lock out the others. `None` if they all stay busy.
+    pub(crate) async fn replace_oldest(&self) -> Option<Slot> {
+        let client = Client::current();
+        let closing = async {
+            let mut excess = self.pool.excess(&client);
+            loop {
+                let oldest = self.open().by_client.get_mut(&client).and_then(BTreeMap::pop_first);
+                if let Some((_, closing)) = oldest {
+                    REFUSED_CONNECTIONS.counter().increment(1);
+                    closing.cancel();
+                }
+                // Close the whole excess at once, then one more after each pause, in case those were busy.
+                excess = excess.saturating_sub(1);
+                if excess == 0 {
+                    tokio::time::sleep(CLOSE_NEXT_AFTER).await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            share = self.pool.take(1) => share.map(|share| self.register(share)),
+            never = closing => never,
+        }
+    }
+
+    fn register(&self, share: Share) -> Slot {
+        let mut open = self.open();
+        let closing = self.shutdown.child_token();
+        open.count += 1;
+        let number = open.count;
+        open.by_client.entry(share.client().clone()).or_default().insert(number, closing.clone());
+        Slot { closing, slots: self.clone(), number, share }
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock()
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut open = self.slots.open();
+        if let Some(own) = open.by_client.get_mut(self.share.client()) {
+            own.remove(&self.number);
+            if own.is_empty() {
+                open.by_client.remove(self.share.client());
+            }
+        }
+    }
+}

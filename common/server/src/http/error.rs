@@ -1,0 +1,132 @@
+//! Maps errors to HTTP responses.
+
+use axum::{
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, api::ErrorBody, error::LineError};
+use bazaar_shop::{Cents, Rejection, values::InvalidValue};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::http::extract::json_line;
+
+const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
+
+/// An [`ApiError`] as an HTTP response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApiFailure(pub ApiError);
+
+impl ApiFailure {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self(ApiError::new(kind, message))
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self(ApiError::invalid(message))
+    }
+
+    /// See [`ApiError::undecided`].
+    #[must_use]
+    pub fn undecided(self, may_be_retry: bool) -> Self {
+        Self(self.0.undecided(may_be_retry))
+    }
+}
+
+impl From<ApiError> for ApiFailure {
+    fn from(error: ApiError) -> Self {
+        Self(error)
+    }
+}
+
+impl From<Rejection> for ApiFailure {
+    fn from(rejection: Rejection) -> Self {
+        Self(rejection.into())
+    }
+}
+
+impl From<InvalidValue> for ApiFailure {
+    fn from(invalid: InvalidValue) -> Self {
+        Self::invalid(invalid.0)
+    }
+}
+
+impl IntoResponse for ApiFailure {
+    fn into_response(self) -> Response {
+        let body = json_line(&ErrorBody { error: self.0.clone() });
+        let mut response = with_status(&self.0, body);
+        // If the client accepts RFC 9457, `render_as_problem` renders the error again.
+        response.extensions_mut().insert(self.0);
+        response
+    }
+}
+
+/// Whether the client wants errors as RFC 9457 "problem details".
+pub(super) fn accepts_problem(headers: &HeaderMap) -> bool {
+    let Some(accept) = headers.get(header::ACCEPT) else { return false };
+    accept.as_bytes().windows(PROBLEM_MEDIA_TYPE.len()).any(|part| part == PROBLEM_MEDIA_TYPE.as_bytes())
+}
+
+/// Replaces the body of an [`ApiFailure`] by its problem details. Other responses stay as they are.
+pub(super) fn render_as_problem(response: &mut Response) {
+    let Some(error) = response.extensions().get::<ApiError>() else { return };
+    let body = json_line(&Problem::of(error));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_MEDIA_TYPE));
+    response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
+    *response.body_mut() = body.into();
+}
+
+/// An error as in RFC 9457.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Problem {
+    #[schema(pattern = "^urn:bazaar:error:[a-z_]+$")]
+    r#type: String,
+    title: &'static str,
+    #[schema(minimum = 400, maximum = 599)]
+    status: u16,
+    detail: String,
+    kind: ErrorKind,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    outcome: Option<CommitStatus>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stale_available: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    available: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    price: Option<Cents>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lines: Vec<LineError>,
+}
+
+impl Problem {
+    pub(crate) fn of(error: &ApiError) -> Self {
+        let ApiError {
+            code: status,
+            message: detail,
+            kind,
+            outcome,
+            stale_available,
+            available,
+            price,
+            lines,
+            leader: _,
+            cluster_id: _,
+        } = error.clone();
+        let title = kind.as_str();
+        let r#type = format!("urn:bazaar:error:{title}");
+        Self { r#type, title, status, detail, kind, outcome, stale_available, available, price, lines }
+    }
+}
+
+fn with_status(error: &ApiError, body: Vec<u8>) -> Response {
+    let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = (status, [(header::CONTENT_TYPE, "application/json")], body).into_response();
+    if error.kind == ErrorKind::Unauthenticated {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    if let Some(seconds) = error.kind.retry_after_secs() {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    response
+}

@@ -1,0 +1,251 @@
+//! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
+
+use std::{error::Error as _, sync::Arc, time::Duration};
+
+use axum::{
+    body::{Body, HttpBody},
+    extract::{FromRequest, FromRequestParts, Request},
+    http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts},
+    response::{IntoResponse, Response},
+};
+use bazaar_protocol::{
+    ClusterNumber, ErrorKind, api::cluster_number::is_cluster_id, error::explain_serde, internal::headers as names,
+    limits::BODY_BYTES_PER_SECOND_MIN,
+};
+use bazaar_shop::IdempotencyKey;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    http::error::ApiFailure,
+    security::{audit::Requester, auth::Sender},
+};
+
+/// A body gets this time again and again while it arrives at [`BODY_BYTES_PER_SECOND_MIN`].
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request body of at most `MAX` bytes.
+#[derive(Debug)]
+pub struct Payload<const MAX: usize>(pub Bytes);
+
+impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
+    type Rejection = ApiFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
+        read_body(request.into_body(), MAX).await.map(Self)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Sender {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        Ok(Self::of(&parts.extensions)?)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Requester {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        let unknown = || ApiFailure::new(ErrorKind::Internal, "the origin of this request is unknown");
+        Self::of(&parts.extensions).ok_or_else(unknown)
+    }
+}
+
+async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
+    let too_large =
+        || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
+    if body.size_hint().lower() > bytes_max as u64 {
+        // Before reading, so that a client that sent 'Expect: 100-continue' does not send the body at all.
+        return Err(too_large());
+    }
+    let bytes_min = BODY_BYTES_PER_SECOND_MIN * BODY_READ_TIMEOUT.as_secs() as usize;
+    let mut collected = Vec::new();
+    let mut deadline = Instant::now() + BODY_READ_TIMEOUT;
+    let mut bytes_at_last_deadline = 0;
+    loop {
+        let Ok(frame) = timeout_at(deadline, body.frame()).await else {
+            if collected.len() - bytes_at_last_deadline < bytes_min {
+                let seconds = BODY_READ_TIMEOUT.as_secs();
+                let message =
+                    format!("request body arrives too slowly: less than {bytes_min} bytes in {seconds} seconds");
+                return Err(ApiFailure::new(ErrorKind::RequestTimeout, message));
+            }
+            bytes_at_last_deadline = collected.len();
+            deadline += BODY_READ_TIMEOUT;
+            continue;
+        };
+        let Some(frame) = frame else { return Ok(collected.into()) };
+        let frame = frame.map_err(|error| ApiFailure::invalid(format!("cannot read the request body: {error}")))?;
+        let Some(piece) = frame.data_ref() else { continue };
+        if collected.len() + piece.len() > bytes_max {
+            return Err(too_large());
+        }
+        // A copy, because each piece keeps the whole read buffer alive in which it arrived, even for a single byte.
+        collected.extend_from_slice(piece);
+    }
+}
+
+/// A request body with a JSON object of at most `MAX` bytes.
+#[derive(Debug)]
+pub struct Json<T, const MAX: usize>(pub T);
+
+impl<S: Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for Json<T, MAX> {
+    type Rejection = ApiFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
+        accept_media_type(request.headers(), "application/json")?;
+        let body = read_body(request.into_body(), MAX).await?;
+        parse_object(&body).map(Self)
+    }
+}
+
+pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
+    serde_json::from_slice(body).map_err(|error| {
+        let text = error.to_string();
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        let message = explain_serde(text.strip_suffix(&position).unwrap_or(&text), "an object");
+        ApiFailure::invalid(format!("invalid request body: {message}{position}"))
+    })
+}
+
+/// Like [`parse_json`], but rejects arrays: serde would also read a struct from an array with its values in order.
+pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
+    if body.trim_ascii_start().first() == Some(&b'{') {
+        parse_json(body)
+    } else {
+        Err(ApiFailure::invalid("request body is not a JSON object"))
+    }
+}
+
+/// Rejects requests with another media type, several `Content-Type` headers, or a content encoding. `Content-Type` can be
+/// missing.
+pub fn accept_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiFailure> {
+    if headers.get_all(header::CONTENT_ENCODING).iter().any(|encoding| encoding != "identity") {
+        let message = "unsupported content encoding; send the request body uncompressed";
+        return Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message));
+    }
+    let mut found = headers.get_all(header::CONTENT_TYPE).iter();
+    let is_wanted = found.next().is_none_or(|found| is_media_type(found.as_bytes(), wanted));
+    if is_wanted && found.next().is_none() {
+        return Ok(());
+    }
+    let message = format!("unsupported media type; send the request body as {wanted}");
+    Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message))
+}
+
+/// Ignores the parameters of the `Content-Type`.
+pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
+    let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
+    essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
+}
+
+/// The key in the header `Idempotency-Key`, or in `X-Idempotency-Key`, as some libraries call it.
+///
+/// # Errors
+/// Whenever the client may have meant another key than the one that this would return. Its retry could buy twice.
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
+    let mut found = None;
+    for (name, value) in headers.iter().filter(|(name, _)| name.as_str().contains("idempoten")) {
+        if name.as_str().trim_start_matches("x-") != names::IDEMPOTENCY_KEY {
+            return Err(ApiFailure::invalid(format!("unknown header {name}; send the key as Idempotency-Key")));
+        }
+        let key = IdempotencyKey::from_header(value.to_str().unwrap_or_default())?;
+        match found.replace((name, key.clone())) {
+            Some((other_name, other)) if other_name == name || other.normalized() != key.normalized() => {
+                return Err(ApiFailure::invalid("the request has more than one Idempotency-Key header"));
+            }
+            _ => {}
+        }
+    }
+    Ok(found.map(|(_, key)| key))
+}
+
+/// Whether the client may have chosen a key in a header. An invalid one counts, because an earlier attempt may have had a
+/// valid one. If so, only the leader can say that the request was not applied.
+pub fn has_key_header(headers: &HeaderMap) -> bool {
+    !matches!(idempotency_key(headers), Ok(None))
+}
+
+/// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.
+pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
+    let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
+    match (values.next().map(HeaderValue::to_str), values.next()) {
+        (None, _) => Ok(None),
+        (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
+        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier response, once")),
+    }
+}
+
+/// Adds the header `X-Cluster-Id`, if the cluster is known.
+pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Response {
+    if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
+        response.headers_mut().insert(const { HeaderName::from_static(names::CLUSTER_ID) }, cluster);
+    }
+    response
+}
+
+/// The version in the header `If-Match`, which holds the `ETag` of a stock. If the tag names no cluster, `X-Cluster-Id` can.
+pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, ApiFailure> {
+    let named = named_cluster(headers)?;
+    let mut tags = headers.get_all(header::IF_MATCH).iter();
+    let Some(tag) = tags.next() else { return Ok(None) };
+    let text = tag.to_str().unwrap_or_default().trim();
+    // A proxy that compresses responses marks their tags as weak. A version identifies one state of the stock anyway.
+    let quoted = text.strip_prefix("W/").unwrap_or(text);
+    let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
+    match (version, tags.next()) {
+        (Some(ClusterNumber { number, cluster }), None) => {
+            Ok(Some(ClusterNumber { number, cluster: cluster.or(named) }))
+        }
+        _ => Err(ApiFailure::invalid(format!("If-Match: expected the ETag of a stock with its quotes, got {text}"))),
+    }
+}
+
+/// Rejects the header `If-Match` of a batch, which names no stock. Ignoring it could
+/// execute trades that the client wanted rejected.
+pub fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
+    if headers.contains_key(header::IF_MATCH) {
+        return Err(ApiFailure::invalid("a batch cannot have If-Match; send stock_version in each trade"));
+    }
+    Ok(())
+}
+
+/// A JSON response.
+#[derive(Debug)]
+pub struct JsonResponse<T>(pub T);
+
+impl<T: Serialize> IntoResponse for JsonResponse<T> {
+    fn into_response(self) -> Response {
+        ([(header::CONTENT_TYPE, "application/json")], json_line(&self.0)).into_response()
+    }
+}
+
+/// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
+///
+/// # Panics
+/// If the value cannot be serialized. All types of responses can.
+pub fn json_line<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut line = serde_json::to_vec(value).expect("a response can be serialized");
+    line.push(b'\n');
+    line
+}
+
+#[derive(Debug)]
+pub struct Query<T>(pub T);
+
+impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        axum::extract::Query::try_from_uri(&parts.uri).map(|query| Self(query.0)).map_err(|error| {
+            // The error itself only says that the query string is wrong; its source says why.
+            let reason = error.source().map_or_else(|| error.body_text(), ToString::to_string);
+            let reason = reason.replace("invalid digit found in string", "expected a whole number");
+            ApiFailure::invalid(format!("invalid query string: {reason}"))
+        })
+    }
+}

@@ -1,0 +1,344 @@
+//! Shares limited resources between clients, so that one of them cannot take everything (ADR 0015).
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use bazaar_shop::KeyScope;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{net::TcpStream, sync::Notify, time::timeout};
+
+/// How long a request waits for its share. Waiting slows a client down; after a quick rejection it would send again at
+/// once, which costs more.
+pub const WAIT_MAX: Duration = Duration::from_secs(2);
+/// A request is small if this many of its size fit into the pool.
+const SMALL_PER_POOL: usize = 512;
+/// A client's only request leaves at least this fraction of the pool, for single units.
+const RESERVES_PER_POOL: usize = 64;
+/// A client may hold so many single units for each free one.
+const SINGLES_PER_FREE: usize = 7;
+
+tokio::task_local! {
+    static CURRENT: Client;
+}
+
+/// Whose share a request uses.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Client {
+    /// The name of the request's token.
+    Token(KeyScope),
+    /// The address of a connection, or of a request without a token.
+    Address(IpAddr),
+    /// The background tasks of this process.
+    Process,
+}
+
+impl Client {
+    /// The client at the other end of a connection.
+    pub fn of(stream: &TcpStream) -> Self {
+        // Only a connection that is already closed has no address.
+        Self::at(stream.peer_addr().map_or(Ipv6Addr::UNSPECIFIED.into(), |address| address.ip()))
+    }
+
+    fn at(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            // A machine can choose the last 64 bits of its address freely.
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        })
+    }
+
+    /// The client that the current task serves.
+    pub fn current() -> Self {
+        CURRENT.try_with(Clone::clone).unwrap_or(Self::Process)
+    }
+
+    /// Runs `work` for this client.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
+    }
+}
+
+/// A number of units, such as connections, bytes or places in a queue. Cheap to clone.
+///
+/// What a client may hold depends on what is still free. Alone, it gets half of the pool for large requests, two thirds
+/// for small ones, and seven eighths for single units. So others find room, and so do its own smaller requests. Clients
+/// that all want more of the same size end up with equal shares.
+#[derive(Debug, Clone)]
+pub struct Pool(Arc<PoolState>);
+
+#[derive(Debug)]
+struct PoolState {
+    size: usize,
+    state: Mutex<PoolUsage>,
+    released: Notify,
+}
+
+/// A client and the binary logarithm of its requests' size.
+type QueueKey = (Client, u32);
+
+#[derive(Debug)]
+struct PoolUsage {
+    free: usize,
+    /// Only clients that hold something.
+    held: HashMap<Client, usize>,
+    /// Only queues in which requests wait. The first request of a queue holds its lock and competes for free units, so a
+    /// client gains nothing from sending many. Each request has a connection, which bounds their number.
+    queues: HashMap<QueueKey, Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    first: Arc<tokio::sync::Mutex<()>>,
+    waiters: usize,
+}
+
+impl Pool {
+    pub fn new(size: usize) -> Self {
+        let state = PoolUsage { free: size, held: HashMap::new(), queues: HashMap::new() };
+        Self(Arc::new(PoolState { size, state: Mutex::new(state), released: Notify::new() }))
+    }
+
+    pub fn size(&self) -> usize {
+        self.0.size
+    }
+
+    /// The units that all clients hold together.
+    pub fn used(&self) -> usize {
+        self.size() - self.state().free
+    }
+
+    /// Takes one unit, unless the client has its share.
+    pub fn try_take_one(&self, client: &Client) -> Option<Share> {
+        self.try_take(client, 1)
+    }
+
+    /// How many single units the client must return before it can take one. Its share shrinks when others take more.
+    pub fn excess(&self, client: &Client) -> usize {
+        let state = self.state();
+        let held = state.held.get(client).copied().unwrap_or(0);
+        // Each returned unit also becomes a free one.
+        (held + 1 + SINGLES_PER_FREE)
+            .saturating_sub(state.free.saturating_mul(SINGLES_PER_FREE))
+            .div_ceil(SINGLES_PER_FREE + 1)
+    }
+
+    /// Takes units for the [current client](Client::current). `None` if its turn does not come within [`WAIT_MAX`]. A
+    /// request counts as at most a third of the pool, or it would have to wait until nobody else holds anything.
+    pub async fn take(&self, units: usize) -> Option<Share> {
+        let units = units.min(self.size() / 3).max(1);
+        let key = (Client::current(), units.ilog2());
+        // A request must not overtake waiting ones of the same client and size, or they could starve.
+        let is_first = !self.state().queues.contains_key(&key);
+        if is_first && let Some(share) = self.try_take(&key.0, units) {
+            return Some(share);
+        }
+        // On the heap, so that requests that need not wait stay small.
+        Box::pin(timeout(WAIT_MAX, self.wait(key, units))).await.ok()
+    }
+
+    async fn wait(&self, key: QueueKey, units: usize) -> Share {
+        let first = {
+            let mut state = self.state();
+            let queue = state.queues.entry(key.clone()).or_default();
+            queue.waiters += 1;
+            Arc::clone(&queue.first)
+        };
+        let waiter = Waiter { pool: self, key };
+        let _first = first.lock().await;
+        loop {
+            // Created before the attempt, so that no release is missed.
+            let released = self.0.released.notified();
+            if let Some(share) = self.try_take(&waiter.key.0, units) {
+                return share;
+            }
+            released.await;
+        }
+    }
+
+    fn try_take(&self, client: &Client, units: usize) -> Option<Share> {
+        let mut state = self.state();
+        let free = state.free.checked_sub(units)?;
+        let held = state.held.get(client).copied().unwrap_or(0) + units;
+        let held_max = match units {
+            // The last unit goes to a client that has none.
+            1 => free.saturating_mul(SINGLES_PER_FREE).max(1),
+            // The client holds nothing else. Without this rule, the small requests of a few others would keep it out.
+            _ if held == units && free > self.size() / RESERVES_PER_POOL => units,
+            _ if units <= self.size() / SMALL_PER_POOL => free.saturating_mul(2),
+            _ => free,
+        };
+        if held > held_max {
+            return None;
+        }
+        state.free = free;
+        state.held.insert(client.clone(), held);
+        Some(Share { pool: self.clone(), client: client.clone(), units })
+    }
+
+    fn state(&self) -> MutexGuard<'_, PoolUsage> {
+        self.0.state.lock()
+    }
+}
+
+/// A request in a queue. The last one removes the queue.
+struct Waiter<'a> {
+    pool: &'a Pool,
+    key: QueueKey,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut state = self.pool.state();
+        let queue = state.queues.get_mut(&self.key).expect("a queue exists while a request waits in it");
+        queue.waiters -= 1;
+        if queue.waiters == 0 {
+            state.queues.remove(&self.key);
+        }
+    }
+}
+
+/// Units of a [`Pool`]. Dropping it returns them.
+#[derive(Debug)]
+pub struct Share {
+    pool: Pool,
+    client: Client,
+    units: usize,
+}
+
+impl Share {
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Holds the share until the body of a response was sent, because a client that does not read keeps it in memory.
+    pub fn until_sent(self, body: impl Into<Bytes>) -> Bytes {
+        struct Held {
+            body: Bytes,
+            _share: Share,
+        }
+        impl AsRef<[u8]> for Held {
+            fn as_ref(&self) -> &[u8] {
+                &self.body
+            }
+        }
+        Bytes::from_owner(Held { body: body.into(), _share: self })
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut state = self.pool.state();
+        state.free += self.units;
+        assert!(state.free <= self.pool.size(), "each unit is returned only once");
+        match state.held.get_mut(&self.client) {
+            Some(held) if *held > self.units => *held -= self.units,
+            _ => drop(state.held.remove(&self.client)),
+        }
+        if !state.queues.is_empty() {
+            self.pool.0.released.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::VecDeque, iter::from_fn};
+
+    use futures::{FutureExt, poll};
+
+    use super::*;
+
+    const SIZE: usize = 65_536;
+    const REQUESTS: [usize; 7] = [8_192, 5_000, 1_000, 129, 128, 2, 1];
+
+    fn client(number: u8) -> Client {
+        Client::at([10, 0, 0, number].into())
+    }
+
+    fn fill(pool: &Pool, client: &Client, units: usize) -> Vec<Share> {
+        from_fn(|| pool.try_take(client, units)).collect()
+    }
+
+    #[test]
+    fn requests_of_any_size_leave_room_for_others_and_for_single_units() {
+        for units in REQUESTS {
+            let pool = Pool::new(SIZE);
+            let _held = fill(&pool, &client(1), units);
+            assert!(pool.used() > SIZE / 3, "{units}");
+            let largest = if units == 1 { 4_096 } else { 8_192 };
+            assert!(pool.try_take(&client(2), largest).is_some(), "{units}");
+            assert_eq!(pool.try_take_one(&client(1)).is_some(), units > 1, "{units}");
+        }
+    }
+
+    #[test]
+    fn small_batches_of_two_clients_leave_room_for_a_full_batch_of_a_third() {
+        let pool = Pool::new(SIZE);
+        let _held: Vec<_> = (1..=2).cycle().map_while(|number| pool.try_take(&client(number), 128)).collect();
+        assert!(pool.try_take(&client(3), 8_192).is_some());
+    }
+
+    #[test]
+    fn a_client_gets_a_unit_again_exactly_when_it_has_returned_its_excess() {
+        let pool = Pool::new(1_000);
+        let mut first = fill(&pool, &client(1), 1);
+        let _second = fill(&pool, &client(2), 1);
+        for _ in 0..pool.excess(&client(1)) {
+            assert!(pool.try_take_one(&client(1)).is_none());
+            first.pop();
+        }
+        assert!(pool.try_take_one(&client(1)).is_some());
+    }
+
+    #[test]
+    fn batches_of_many_clients_leave_room_for_a_single_unit() {
+        for units in REQUESTS.into_iter().filter(|units| *units > 1) {
+            let pool = Pool::new(SIZE);
+            let _held: Vec<_> = (1..100).map(|number| fill(&pool, &client(number), units)).collect();
+            assert!(pool.try_take_one(&client(0)).is_some(), "{units}");
+        }
+    }
+
+    #[test]
+    fn clients_that_want_more_end_up_with_equal_shares() {
+        let pool = Pool::new(SIZE);
+        let mut running = VecDeque::new();
+        for _ in 0..200 {
+            // The first client always asks first.
+            running.extend((1..=3).flat_map(|number| fill(&pool, &client(number), 1_000)));
+            running.pop_front();
+        }
+        let held: Vec<usize> = pool.state().held.values().copied().collect();
+        assert!(held.len() == 3 && held.iter().all(|held| held.abs_diff(SIZE / 4) <= 2_000), "{held:?}");
+    }
+
+    #[tokio::test]
+    async fn requests_wait_in_order_and_leave_nothing_behind() {
+        let pool = Pool::new(100);
+        let take = |number, units| Box::pin(client(number).scope(pool.take(units)));
+        let held = take(1, usize::MAX).await.unwrap().until_sent("body");
+        let mut first = take(1, 30);
+        let mut second = take(1, 30);
+        assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
+        assert!(take(2, 30).now_or_never().is_some() && take(1, 1).now_or_never().is_some());
+        drop(held);
+        assert!(take(1, 30).now_or_never().is_none() && poll!(&mut second).is_pending());
+        assert!(first.await.is_some());
+        drop(second);
+        let state = pool.state();
+        assert!(state.free == 100 && state.held.is_empty() && state.queues.is_empty());
+    }
+
+    #[test]
+    fn all_addresses_of_a_machine_are_one_client() {
+        let at = |address: &str| Client::at(address.parse().unwrap());
+        assert_eq!(at("2001:db8::1"), at("2001:db8::ffff:2"));
+        assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
+        assert_eq!(at("::ffff:10.0.0.1"), client(1));
+    }
+}

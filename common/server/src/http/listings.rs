@@ -1,0 +1,71 @@
+//! The headers of `POST /admin/stocks`, for the catalog and the frontends. [`bazaar_protocol::api::listings`] has the rest.
+
+use axum::{
+    http::{HeaderMap, HeaderName, HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+use bazaar_protocol::{
+    api::{
+        Data,
+        listings::{Leader, ListingBody, execute},
+    },
+    internal::headers as names,
+    limits::TRADE_BODY_BYTES_MAX,
+};
+use bazaar_shop::{IdempotencyKey, Listing};
+use uuid::Uuid;
+
+use super::extract::{has_key_header, idempotency_key, named_cluster};
+use crate::{ApiFailure, Json, JsonResponse, security::auth::Sender};
+
+/// The body of a request, or why it cannot be read.
+pub type Body = Result<Json<ListingBody, TRADE_BODY_BYTES_MAX>, ApiFailure>;
+
+pub async fn change(
+    leader: &impl Leader,
+    sender: &Sender,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiFailure> {
+    // A body that cannot be read may contain a key.
+    let Json(body) = body.map_err(|failure| failure.undecided(true))?;
+    let has_key = body.key.is_some() || has_key_header(&headers);
+    if headers.contains_key(header::IF_MATCH) {
+        let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
+        return Err(ApiFailure::invalid(message).undecided(has_key));
+    }
+    let named = named_cluster(&headers).map_err(|failure| failure.undecided(has_key))?;
+    let change = body.change().map_err(|failure| failure.undecided(has_key))?;
+    let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
+    let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
+    // The same scope on both listeners, so that a retry may take the other way.
+    let listing = Listing { key: key.scoped(sender.scope()), name: body.name, change, reference: body.reference };
+    let decided = execute(leader, listing, named.as_deref()).await;
+    let (is_replay, answer) = decided.unwrap_or_else(|error| (false, Err(error.undecided(has_key))));
+    let mut response = match answer {
+        Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
+        Err(error) => ApiFailure(error).into_response(),
+    };
+    response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_KEY), returned_key);
+    if is_replay {
+        let yes = HeaderValue::from_static("true");
+        response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_REPLAYED), yes);
+    }
+    Ok(response)
+}
+
+/// A key for a change that has none.
+pub fn new_key() -> IdempotencyKey {
+    IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
+}
+
+/// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.
+fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<IdempotencyKey, ApiFailure> {
+    match (idempotency_key(headers)?, in_body) {
+        (Some(header), Some(body)) if header.normalized() != body.normalized() => {
+            Err(ApiFailure::invalid("the idempotency keys in the header and in the body differ"))
+        }
+        (Some(key), _) | (None, Some(key)) => Ok(key),
+        (None, None) => Ok(new_key()),
+    }
+}

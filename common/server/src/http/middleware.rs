@@ -1,0 +1,280 @@
+//! Everything that happens to a request before and after the router: checks, request ids, traces, logs and error formats.
+//!
+//! These steps are one service around the router, not a stack of layers. axum boxes each layer and clones it with all
+//! inner ones for every request, which costs more than a cached lookup itself (ADR 0009). Add a new step to
+//! `HttpService::call`.
+
+use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
+
+use axum::{
+    Extension, Router,
+    extract::Request,
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
+    middleware::{Next, from_fn},
+    response::{IntoResponse, Response},
+};
+use bazaar_protocol::{ApiError, ErrorKind, internal::headers};
+use futures::FutureExt;
+use hyper::body::Incoming;
+use tower_service::Service;
+use tracing::Instrument;
+
+use crate::{
+    http::{
+        access, drain,
+        error::{ApiFailure, accepts_problem, render_as_problem},
+        extract::has_key_header,
+        fair::Client,
+        framing,
+        routes::{QueryParameters, Routes},
+    },
+    security::{
+        audit::{self, Remote},
+        auth::Sender,
+        other_sites::{self, AllowedHosts},
+    },
+    telemetry::{
+        request_context::{RequestContext, RequestId},
+        request_log::{RequestSummary, log_request},
+        traces::{Span, TracePoint},
+    },
+};
+
+const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
+/// The size of a connection's read buffer, and so of a header. hyper does not enforce it exactly.
+pub(super) const HEADER_BYTES_MAX: usize = 16 * 1024;
+/// A client's request id that is longer is replaced.
+const REQUEST_ID_BYTES_MAX: usize = 128;
+/// Between processes, ids can be longer by the suffixes of [`RequestId::shared_with`].
+const SHARED_WITH_BYTES_MAX: usize = 64;
+
+/// What a listener for clients does in addition to the steps of all listeners.
+pub trait PublicPolicy: Send + Sync + 'static {
+    /// Replaces other spellings of a path with the one that the routes have.
+    fn normalize(&self, _request: &mut Request) {}
+
+    /// Returns who sent the request, or the error that it gets instead of reaching its handler.
+    fn admit(&self, request: &Request) -> Result<Sender, ApiError>;
+
+    /// Counts a response. Called for all of them, including rejections.
+    fn count(&self, response: &Response);
+}
+
+/// The routes of a listener with their middleware. [`Routes`] convert into the service of an internal listener.
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct HttpService {
+    routes: Router,
+    parameters: Arc<QueryParameters>,
+    audience: Audience,
+}
+
+#[derive(Clone)]
+enum Audience {
+    /// Processes of the cluster, and operators. Each route says whose certificate it requires.
+    Internal,
+    Public {
+        policy: Arc<dyn PublicPolicy>,
+        /// The same routes, but each returns the error in the request's extensions. Rejected requests go here, so that
+        /// an unknown path is 404 and an unknown method 405, with or without a token.
+        rejecting: Router,
+    },
+}
+
+impl<R: Into<Routes>> From<R> for HttpService {
+    fn from(routes: R) -> Self {
+        let Routes { router: routes, parameters } = routes.into();
+        let routes = with_fallbacks(routes, "path not found; GET /openapi.json lists all paths");
+        Self { routes, parameters: Arc::new(parameters), audience: Audience::Internal }
+    }
+}
+
+impl HttpService {
+    /// The service of a listener for clients. Their requests can start a trace, and all their failures are logged.
+    pub fn public(routes: impl Into<Routes>, policy: impl PublicPolicy) -> Self {
+        let Routes { router: routes, parameters } = routes.into();
+        let not_found = "path not found; GET /docs lists the API, GET /ui shows the dashboard if it is enabled";
+        let rejection =
+            async |Extension(error): Extension<ApiError>, request: Request, _handler: Next| reject(error, &request);
+        let rejecting = with_fallbacks(routes.clone().route_layer(from_fn(rejection)), not_found);
+        let audience = Audience::Public { policy: Arc::new(policy), rejecting };
+        Self { routes: with_fallbacks(routes, not_found), parameters: Arc::new(parameters), audience }
+    }
+
+    /// Handles one request of `remote`. `hosts` are the names under which the listener may be reached.
+    pub(super) async fn call(&self, request: Request<Incoming>, remote: Remote, hosts: &AllowedHosts) -> Response {
+        let started = Instant::now();
+        let (mut request, unread_body) = drain::watch(request);
+        if let Audience::Public { policy, .. } = &self.audience {
+            // First, so that permissions and routes see the same path.
+            policy.normalize(&mut request);
+        } else {
+            // Only the requests of internal listeners have this.
+            request.extensions_mut().insert(remote);
+        }
+        if let Some(peer) = remote.peer {
+            request.extensions_mut().insert(peer);
+        }
+
+        // The handler consumes the request, so keep what the steps after it need.
+        let method = request.method().clone();
+        let uri = request.uri().clone();
+        let wants_problem = accepts_problem(request.headers());
+        let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
+        let span = self.start_span(&request);
+        let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
+
+        let framing = framing::check(&request);
+        let mut response =
+            if let Err(error) = framing.map_err(ApiError::invalid).and_then(|()| self.check_head(&request, hosts)) {
+                let response = reject(error, &request);
+                // This hands the body over to `unread_body`.
+                drop(request);
+                response
+            } else {
+                let (mut routes, client) = self.admit(&mut request);
+                let log_span = tracing::debug_span!("request", id = context.id.as_str(), %method, path = uri.path());
+                // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
+                let handler = pin!(routes.call(request));
+                match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
+                    Ok(Ok(response)) => response,
+                    // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
+                    Err(_panic) => ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service")
+                        .into_response(),
+                }
+            };
+
+        // The bytes after an ambiguous request may be a hidden second one. That includes every chunked request: if it
+        // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1).
+        // After an oversized header hyper closes the connection, so we do the same for those that it lets through.
+        if framing.is_err() || is_chunked || response.status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(unread_body) = unread_body {
+            unread_body.discard(&mut response);
+        }
+
+        let is_public = self.is_public();
+        let took = started.elapsed();
+        let summary = RequestSummary { is_public, method: method.as_str(), path: uri.path(), took };
+        log_request(&context, &summary, &response);
+        if let StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN = response.status() {
+            let reason = response.extensions().get::<ApiError>().map_or("", |error| &error.message);
+            audit::log_refusal(remote, format_args!("{method} {}", uri.path()), reason);
+        }
+        if let Some(span) = span {
+            finish_span(span, &context.id, &summary, &response);
+        }
+        if let Audience::Public { policy, .. } = &self.audience {
+            policy.count(&response);
+        }
+
+        if wants_problem {
+            render_as_problem(&mut response);
+        }
+        set_proxy_headers(response.headers_mut());
+        response.headers_mut().insert(REQUEST_ID, context.id.0);
+        response
+    }
+
+    fn is_public(&self) -> bool {
+        matches!(self.audience, Audience::Public { .. })
+    }
+
+    fn request_id(&self, headers: &HeaderMap) -> RequestId {
+        let bytes_max = REQUEST_ID_BYTES_MAX + if self.is_public() { 0 } else { SHARED_WITH_BYTES_MAX };
+        let sent = headers.get(REQUEST_ID).and_then(|id| RequestId::from_sender(id.as_bytes(), bytes_max));
+        sent.unwrap_or_else(RequestId::fresh)
+    }
+
+    fn start_span(&self, request: &Request) -> Option<Span> {
+        match TracePoint::read(request.headers()) {
+            Some(parent) => Span::serve("request", &parent),
+            // Probes never stop, so they would fill the collector with useless traces.
+            None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
+            None => Span::begin("request"),
+        }
+    }
+
+    fn check_head(&self, request: &Request, hosts: &AllowedHosts) -> Result<(), ApiError> {
+        let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        if header_bytes > HEADER_BYTES_MAX {
+            return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 16 KiB"));
+        }
+        other_sites::check(request, hosts, self.is_public()).map_err(|why| ApiError::new(ErrorKind::Forbidden, why))?;
+        // On a public listener, `admit` checks the query after the token.
+        if self.is_public() {
+            return Ok(());
+        }
+        access::confine_monitor(request)?;
+        self.parameters.check(request)
+    }
+
+    /// Returns the router for the request, and the client whose share of queues and memory it uses.
+    fn admit(&self, request: &mut Request) -> (Router, Client) {
+        let Audience::Public { policy, rejecting } = &self.audience else {
+            return (self.routes.clone(), Client::current());
+        };
+        match policy.admit(request).and_then(|sender| self.parameters.check(request).map(|()| sender)) {
+            Ok(sender) => (self.routes.clone(), set_sender(request, sender)),
+            Err(error) => {
+                request.extensions_mut().insert(error);
+                (rejecting.clone(), Client::current())
+            }
+        }
+    }
+}
+
+/// Tells the handler who sent the request. Returns the client: the token, or else the address of the connection.
+pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
+    let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
+    request.extensions_mut().insert(sender);
+    client
+}
+
+/// Adds the errors for unknown paths and methods.
+fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
+    let not_allowed = "method not allowed; the header Allow lists the methods of this path";
+    routes
+        .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
+        .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
+}
+
+/// Rejects a request before its body is read. A `POST` can be a trade, so its error has an outcome.
+pub fn reject(error: ApiError, request: &Request) -> Response {
+    let is_change = request.method() == Method::POST;
+    ApiFailure(if is_change { error.undecided(may_have_client_key(request)) } else { error }).into_response()
+}
+
+/// Whether a client may have chosen an idempotency key, in a header or in the unread body.
+pub fn may_have_client_key(request: &Request) -> bool {
+    let may_be_in_body = match request.uri().path() {
+        "/orders/batch" | "/admin/stocks" => true,
+        // Only a replica takes batches there.
+        "/orders" => request.extensions().get::<Remote>().is_some(),
+        _ => false,
+    };
+    may_be_in_body || has_key_header(request.headers())
+}
+
+fn set_proxy_headers(headers: &mut HeaderMap) {
+    // The next trade can change any response, so caches may only store those that they can revalidate with an `ETag`.
+    let cache_control = if headers.contains_key(header::ETAG) { "no-cache" } else { "no-store" };
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cache_control));
+    let is_stream = headers.get(header::CONTENT_TYPE).is_some_and(|found| found == "text/event-stream");
+    if is_stream {
+        // Otherwise nginx delays events until its buffer is full.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+}
+
+fn finish_span(mut span: Span, id: &RequestId, request: &RequestSummary<'_>, response: &Response) {
+    span.set("http.request.method", request.method.to_owned());
+    span.set("url.path", request.path.to_owned());
+    span.set("http.response.status_code", i64::from(response.status().as_u16()));
+    span.set("request.id", id.as_str().to_owned());
+    if response.status().is_server_error() {
+        let error = response.extensions().get::<ApiError>();
+        span.fail(error.map_or("internal", |error| error.kind.as_str()));
+    }
+}

@@ -1,0 +1,91 @@
+//! The routes of a listener, and the query parameters that they accept.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Router,
+    extract::{Query, Request},
+    http::Method,
+};
+use bazaar_protocol::ApiError;
+
+/// Paths with the query parameters that select a legacy form. Such a request can have any other parameters.
+const LEGACY_PARAMETERS: [(&str, &str); 2] = [("/stocks", "stock_name"), ("/orders", "order_no")];
+
+/// The result of `openapi::finish`, or a plain [`Router`], whose routes accept all parameters.
+pub struct Routes {
+    pub(crate) router: Router,
+    pub(crate) parameters: QueryParameters,
+}
+
+impl From<Router> for Routes {
+    fn from(router: Router) -> Self {
+        Self { router, parameters: QueryParameters::default() }
+    }
+}
+
+/// The names of the accepted parameters, by path template and method.
+#[derive(Default)]
+pub(crate) struct QueryParameters(BTreeMap<String, BTreeMap<String, Vec<String>>>);
+
+impl QueryParameters {
+    pub(crate) fn insert<'a>(&mut self, template: &str, method: &str, names: impl Iterator<Item = &'a str>) {
+        self.0.entry(template.to_owned()).or_default().insert(method.to_uppercase(), names.map(Into::into).collect());
+    }
+
+    /// Rejects parameters that the route does not accept, because ignoring a misspelt one would give a wrong result.
+    /// Unknown paths and methods are left to the router.
+    pub(super) fn check(&self, request: &Request) -> Result<(), ApiError> {
+        self.find_unknown(request).map_or(Ok(()), Err)
+    }
+
+    fn find_unknown(&self, request: &Request) -> Option<ApiError> {
+        request.uri().query()?;
+        let path = request.uri().path();
+        // '{' sorts after all letters, so `/orders/stream` wins against `/orders/{number}`, as in the router.
+        let (_, methods) = self.0.iter().find(|(template, _)| matches(template, path))?;
+        let accepted = methods.get(if request.method() == Method::HEAD { "GET" } else { request.method().as_str() })?;
+        let Query(sent) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
+        if sent.iter().any(|(name, _)| LEGACY_PARAMETERS.contains(&(path, name))) {
+            return None;
+        }
+        let (unknown, _) = sent.iter().find(|(name, _)| !accepted.contains(name))?;
+        let accepted = if accepted.is_empty() { "no parameters".to_owned() } else { accepted.join(", ") };
+        Some(ApiError::invalid(format!("unknown query parameter '{unknown}'; this path accepts {accepted}")))
+    }
+}
+
+/// In a template, `{name}` stands for one segment, and `{*name}` for the rest of the path.
+fn matches(template: &str, path: &str) -> bool {
+    let segments = template.split('/').count();
+    let mut sent = path.splitn(segments, '/');
+    template.split('/').all(|wanted| match sent.next() {
+        Some(rest) if wanted.starts_with("{*") => !rest.is_empty(),
+        Some(segment) if wanted.starts_with('{') => !segment.is_empty() && !segment.contains('/'),
+        segment => segment == Some(wanted),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_checked_for_the_route_that_the_router_chooses() {
+        let mut table = QueryParameters::default();
+        for (template, name) in [("/a/{id}", "one"), ("/a/all", "all"), ("/a/key/{*key}", "key"), ("/a/{id}/b", "b")] {
+            table.insert(template, "get", [name].into_iter());
+        }
+        let is_rejected = |method: &str, uri: &str| {
+            table.find_unknown(&Request::builder().method(method).uri(uri).body("".into()).unwrap()).is_some()
+        };
+        for uri in ["/a/1?%6fne", "/a/1?", "/a/all?all", "/a/key?one", "/a/key/b?key", "/a/key/b/c?key", "/a/1/b?b"] {
+            let unknown = format!("{uri}&x=1");
+            assert!(!is_rejected("GET", uri) && !is_rejected("POST", &unknown), "{uri}");
+            assert!(is_rejected("GET", &unknown) && is_rejected("HEAD", &unknown), "{uri}");
+        }
+        for not_found in ["/a?x", "/a/?x", "/a/1/?x", "/a/1/c?x", "/a/key/?x"] {
+            assert!(!is_rejected("GET", not_found), "{not_found}");
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! An HTTP/1.1 server with limits on connections, headers and time, and with a graceful shutdown.
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use hyper::{
+    header::{CONNECTION, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    sync::mpsc,
+};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+
+use crate::{
+    http::{
+        connections::Slots,
+        fair::{Client, Pool},
+        middleware::{HEADER_BYTES_MAX, HttpService},
+        write_timeout::StallLimited,
+    },
+    process::open_files,
+    security::{
+        audit::{self, Remote},
+        other_sites::AllowedHosts,
+        tls::{HandshakeError, Listener, Peer, TlsAcceptor},
+    },
+    telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
+};
+
+/// How long open requests can take after the grace period of the shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections that wait for a slot or receive the response [`OVERLOADED`]. More are closed without a response.
+const WAITING_MAX: usize = 256;
+/// How much to read from a client that still sends while its connection is closed.
+const UNREAD_BYTES_MAX: u64 = 1024 * 1024;
+/// How long a client can take to receive the last response before its connection is closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The response to plain HTTP on a listener with TLS.
+const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
+cache-control: no-store\r\nconnection: close\r\ncontent-length: 98\r\n\r\n\
+{\"error\":{\"code\":400,\"message\":\"this listener requires TLS; use https\",\"kind\":\"invalid_request\"}}\n";
+/// The response to connections beyond the limit. The request is not read, and may repeat a trade that has happened.
+const OVERLOADED: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
+cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
+{\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"unknown\"}}\n";
+
+/// The limits of a listener.
+#[derive(Debug, Clone, Copy)]
+pub struct HttpLimits {
+    /// Concurrent connections. One address gets at most seven eighths of them.
+    pub connections_max: usize,
+    /// How long a TLS handshake can take.
+    pub handshake_timeout: Duration,
+    /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
+    /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
+    pub header_read_timeout: Duration,
+    /// How long a client can take to read any part of a response.
+    pub write_stall_max: Duration,
+    /// How long an open connection can still begin a request after the shutdown has begun. The response tells the client
+    /// to close the connection. Zero suits clients that retry.
+    pub shutdown_grace: Duration,
+}
+
+impl Default for HttpLimits {
+    fn default() -> Self {
+        Self {
+            connections_max: open_files::percent(12).min(4_096),
+            handshake_timeout: Duration::from_secs(10),
+            header_read_timeout: Duration::from_secs(75),
+            write_stall_max: Duration::from_secs(30),
+            shutdown_grace: Duration::ZERO,
+        }
+    }
+}
+
+/// Serves requests until `shutdown` and its grace period, then waits up to 5 seconds for those in flight.
+pub async fn serve(
+    listener: impl Into<Listener>,
+    service: impl Into<HttpService>,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    accept_boxed(listener.into(), service.into(), limits, shutdown).await
+}
+
+/// An `async fn` is compiled in each crate that awaits it. Behind this box, hyper and the middleware are compiled once, and
+/// together, so that the compiler can inline the steps of a request.
+#[inline(never)]
+fn accept_boxed(
+    listener: Listener,
+    service: HttpService,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(accept(listener, service, limits, shutdown))
+}
+
+async fn accept(
+    listener: Listener,
+    service: HttpService,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let close_all = CancellationToken::new();
+    let slots = Slots::new(limits.connections_max, close_all.clone());
+    let close_all = close_all.drop_guard();
+    let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
+    let connections = TaskTracker::new();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let client = Client::of(&stream);
+        // A client that has used up its share waits for one of its own idle connections to close. The waiting ones are
+        // bounded too, because each holds a file descriptor.
+        let slot = slots.try_take(&client);
+        let place = if slot.is_none() { waiting.try_take_one(&client) } else { None };
+        if slot.is_none() && place.is_none() {
+            REFUSED_CONNECTIONS.counter().increment(1);
+            continue;
+        }
+        let slots = slots.clone();
+        let service = service.clone();
+        let shutdown = shutdown.clone();
+        let acceptor = listener.acceptor();
+        let hosts = listener.hosts().clone();
+        connections.spawn(client.scope(async move {
+            let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
+            let Some(slot) = slot else { return reject(stream, acceptor).await };
+            drop(place);
+            let server = Server { service, address, hosts, limits, shutdown, closing: slot.closing.clone() };
+            serve_connection(stream, acceptor, server).await;
+        }));
+    }
+    // Otherwise new connections would wait for the end of the process, and then be reset.
+    drop(listener);
+    connections.close();
+    // A connection that looks idle may have a request on its way. Closing it now would fail that request, and the client
+    // could not tell whether its trade happened. So busy clients get the time to receive 'Connection: close'.
+    if !limits.shutdown_grace.is_zero() {
+        let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
+    }
+    drop(close_all);
+    let drained = tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await;
+    if drained.is_err() {
+        tracing::warn!("closing connections whose requests did not finish within {} s", DRAIN_TIMEOUT.as_secs());
+    }
+    Ok(())
+}
+
+/// A connection, with or without TLS.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for S {}
+
+/// An extension of a response with status 101. It receives the connection after the response was sent. hyper's own
+/// upgrades would take the connection away from [`Server::serve`], which needs it after a malformed request.
+#[derive(Clone)]
+pub(crate) struct Upgrade(pub(crate) mpsc::Sender<Box<dyn Transport>>);
+
+/// The HTTP server for one connection.
+struct Server {
+    service: HttpService,
+    /// The address of the client.
+    address: SocketAddr,
+    hosts: AllowedHosts,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+    /// Ends the connection after its current request. The shutdown cancels it too, after its grace period.
+    closing: CancellationToken,
+}
+
+/// Counts a connection until it is dropped.
+struct ConnectionGuard(metrics::Gauge);
+
+impl ConnectionGuard {
+    fn new() -> Self {
+        let connections = CONNECTIONS.gauge();
+        connections.increment(1);
+        Self(connections)
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
+}
+
+async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, server: Server) {
+    let _guard = ConnectionGuard::new();
+    // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
+    let _ = stream.set_nodelay(true);
+    set_ack_timeout(&stream, server.limits.write_stall_max);
+    match acceptor {
+        None => server.serve(stream, None).await,
+        // On the heap, so that connections without TLS need less memory.
+        Some(acceptor) => Box::pin(serve_tls(stream, acceptor, server)).await,
+    }
+}
+
+/// Closes the connection if the client's machine acknowledges nothing for so long. A response can fit into the socket's
+/// buffer, so no write would notice, and TCP retransmits for a quarter of an hour.
+fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout)) {
+        tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT");
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (stream, timeout);
+}
+
+async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
+    let handshake = acceptor.accept(stream, server.limits.handshake_timeout);
+    // There is no request yet, so the shutdown need not wait for the handshake.
+    let Some(accepted) = server.closing.clone().run_until_cancelled_owned(handshake).await else {
+        return;
+    };
+    match accepted {
+        Ok((stream, peer)) => server.serve(stream, peer).await,
+        Err(HandshakeError::Plain(stream)) => respond_and_close(stream, TLS_REQUIRED).await,
+        Err(HandshakeError::Failed(error)) if is_about_certificate(&error) => {
+            audit::log_refusal(Remote { address: server.address, peer: None }, "TLS handshake", &error.to_string());
+        }
+        Err(HandshakeError::Failed(error)) => tracing::debug!(%error, "TLS handshake failed"),
+    }
+}
+
+/// Whether a handshake has failed because the client's certificate is missing or not accepted.
+fn is_about_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented))
+        || error.kind() == io::ErrorKind::PermissionDenied
+}
+
+impl Server {
+    async fn serve(self, stream: impl Transport, peer: Option<Peer>) {
+        let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
+        // A separate task waits for the reasons to close, so that requests do not pay for them. hyper's own header timeout
+        // would start and cancel a timer for each one.
+        let idle = stream.idle_for(self.limits.header_read_timeout);
+        let must_close = AbortOnDropHandle::new(tokio::spawn(self.closing.clone().run_until_cancelled_owned(idle)));
+        let upgrade = OnceLock::new();
+        let result = self.serve_http(&mut stream, peer, must_close, &upgrade).await;
+        if let Some(Upgrade(receiver)) = upgrade.get() {
+            // This fails only if the handler has lost interest, and then closes the connection.
+            let _ = receiver.try_send(Box::new(stream));
+            return;
+        }
+        let Err(error) = result else { return };
+        tracing::debug!(%error, "connection closed early");
+        if error.is_parse() {
+            // For example, the server rejects a large header before it has read all of it.
+            drain_and_close(&mut stream).await;
+        }
+    }
+
+    async fn serve_http(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        peer: Option<Peer>,
+        must_close: impl Future,
+        upgrade: &OnceLock<Upgrade>,
+    ) -> hyper::Result<()> {
+        let has_request = AtomicBool::new(false);
+        let has_had_turn = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            has_request.store(true, Ordering::Relaxed);
+            // hyper would handle many pipelined requests in one poll, while other connections wait for the
+            // thread. So a connection yields before its second request in the same poll.
+            let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
+            async move {
+                if must_yield {
+                    tokio::task::yield_now().await;
+                }
+                let mut response =
+                    self.service.call(request, Remote { address: self.address, peer }, &self.hosts).await;
+                if self.shutdown.is_cancelled() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                if let Some(wanted) = response.extensions().get::<Upgrade>() {
+                    upgrade.get_or_init(|| wanted.clone());
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let connection = http1::Builder::new()
+            .header_read_timeout(None)
+            .max_buf_size(HEADER_BYTES_MAX)
+            .half_close(true)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        let serving = poll_fn(|context| {
+            has_had_turn.store(false, Ordering::Relaxed);
+            connection.as_mut().poll(context)
+        });
+        tokio::select! {
+            // Checked first, so that a request that has already arrived gets a response.
+            biased;
+            result = serving => result,
+            _ = must_close => {
+                // hyper would wait for the rest of a first header, which a client may never send.
+                if !has_request.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                // Between requests, this closes at once. A response in flight, such as a quiet stream, is finished first.
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        }
+    }
+}
+
+async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
+    REFUSED_CONNECTIONS.counter().increment(1);
+    // A client that expects TLS could not read the response.
+    if acceptor.is_none() {
+        respond_and_close(stream, OVERLOADED).await;
+    }
+}
+
+async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {
+    if let Ok(Ok(())) = tokio::time::timeout(CLOSE_TIMEOUT, stream.write_all(response)).await {
+        drain_and_close(&mut stream).await;
+    }
+}
+
+/// Closes a connection on which the client may still be sending. Closing it with unread bytes would reset it, and the
+/// client would lose the last response.
+async fn drain_and_close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    let drained = async {
+        let _ = stream.shutdown().await;
+        tokio::io::copy(&mut stream.take(UNREAD_BYTES_MAX), &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::{ErrorKind, api::ErrorBody};
+
+    use super::{OVERLOADED, TLS_REQUIRED};
+
+    #[test]
+    fn constant_responses_have_the_right_content_length() {
+        for (response, kind) in [(OVERLOADED, ErrorKind::Overloaded), (TLS_REQUIRED, ErrorKind::InvalidRequest)] {
+            let text = std::str::from_utf8(response).unwrap();
+            let (head, body) = text.split_once("\r\n\r\n").unwrap();
+            assert!(head.ends_with(&format!("content-length: {}", body.len())), "{}: {text}", body.len());
+            assert!(head.contains("\r\ncache-control: no-store\r\n"), "{text}");
+            let error: ErrorBody = serde_json::from_str(body).unwrap();
+            assert_eq!(error.error.kind, kind);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Opens links.
+
+use std::time::Duration;
+
+use bazaar_protocol::internal::Protocol;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{FRAME_BYTES_MAX, Hello, Link, handshake, isolation::Cut};
+use crate::{
+    client::{CONNECT_TIMEOUT, CallError},
+    connection::Connection,
+    security::tls::{Connector, Identity},
+};
+
+/// The pause between two attempts doubles from this value. A killed process closes its connections a moment
+/// before its port, and a failover waits until that port has refused an attempt.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// A process that is back is found within this time.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A rejection has cost both sides a TLS handshake, and lasts until an operator acts.
+const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Failures are logged when they have lasted this long. Shorter ones are normal while a process starts.
+const QUIET_FAILURES_MAX: Duration = Duration::from_secs(2);
+
+/// Connects to one process, again and again.
+pub struct Dialer {
+    connector: Connector,
+    from: Identity,
+    to: Identity,
+    address: String,
+    /// The earliest time for the next attempt.
+    next_attempt: Instant,
+    pause: Duration,
+    /// When the last attempt ended, if it succeeded.
+    opened_at: Option<Instant>,
+    failing_since: Option<Instant>,
+    has_logged_failure: bool,
+}
+
+impl Dialer {
+    /// `address` is `host:port`.
+    pub fn new(connector: Connector, from: Identity, to: Identity, address: String) -> Self {
+        Self {
+            connector,
+            from,
+            to,
+            address,
+            next_attempt: Instant::now(),
+            pause: PAUSE_MIN,
+            opened_at: None,
+            failing_since: None,
+            has_logged_failure: false,
+        }
+    }
+
+    /// Makes one attempt, after a pause if the last one was just now. Logs the reason once if attempts keep failing.
+    ///
+    /// # Errors
+    /// [`CallError::Refused`] only if the host is up and nothing listens on the port. [`CallError::Api`] if the other
+    /// side has rejected the hello.
+    pub async fn dial<P: Protocol>(
+        &mut self,
+        details: P,
+        cluster: Option<&str>,
+    ) -> Result<Link<P::Up, P::Down>, CallError> {
+        self.wait_for_turn().await;
+        let hello = Hello { from: self.from, to: self.to, cluster: cluster.map(str::to_owned), details };
+        let result = self.open(hello).await;
+        self.back_off(result.as_ref().err());
+        self.opened_at = result.is_ok().then(Instant::now);
+        match &result {
+            Ok(_) => {
+                if self.has_logged_failure {
+                    tracing::info!(address = self.address, "connected to {}", self.to);
+                }
+                self.failing_since = None;
+                self.has_logged_failure = false;
+            }
+            Err(error) => {
+                let since = *self.failing_since.get_or_insert_with(Instant::now);
+                if !self.has_logged_failure && since.elapsed() >= QUIET_FAILURES_MAX {
+                    self.has_logged_failure = true;
+                    tracing::warn!(address = self.address, %error, "cannot connect to {}; retrying", self.to);
+                }
+            }
+        }
+        result
+    }
+
+    async fn wait_for_turn(&mut self) {
+        // A link that closes at once must not reset the pause, or the dialer would spin.
+        if self.opened_at.is_some_and(|at| at.elapsed() >= PAUSE_MAX) {
+            self.pause = PAUSE_MIN;
+        }
+        if Instant::now() < self.next_attempt {
+            sleep_until(self.next_attempt).await;
+        }
+    }
+
+    /// The pause counts from the end of an attempt, so that one that fails slowly is followed by a pause too.
+    fn back_off(&mut self, error: Option<&CallError>) {
+        let pause_max = if error.is_some_and(CallError::needs_operator) { REJECTED_PAUSE_MAX } else { PAUSE_MAX };
+        let pause = self.pause.min(pause_max);
+        self.next_attempt = Instant::now() + pause;
+        self.pause = pause * 2;
+    }
+
+    async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
+        let mut cut = Cut::between(self.from, self.to);
+        timeout(CONNECT_TIMEOUT, cut.healed()).await.map_err(|_| CallError::Timeout)?;
+        // The address does not prove that this is the right process. Its certificate must name it.
+        let mut connection = Connection::open(&self.connector, &self.address, &self.to.dns_name()).await?;
+        let upgraded =
+            timeout(CONNECT_TIMEOUT, handshake::upgrade(&mut connection, hello.request(&self.address))).await;
+        let (stream, cluster) = upgraded.map_err(|_| CallError::Timeout)??;
+        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(connection.local_ip), cut))
+    }
+}

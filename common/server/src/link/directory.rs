@@ -1,0 +1,342 @@
+//! What a frontend or the catalog knows about the replicas: who leads, and in which cluster. Without I/O.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bazaar_protocol::{
+    ApiError, ErrorKind, ReplicaId,
+    api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
+    internal::StatusReport,
+};
+
+use super::handshake::wrong_cluster;
+use crate::{client::CallError, security::tls::Identity};
+
+#[derive(Debug, Clone)]
+struct Replica {
+    address: String,
+    is_configured: bool,
+    /// According to the last leader. Until there is one, all configured replicas count.
+    is_voter: bool,
+    /// Its last report with its cluster, or why it has none. `None` until the first attempt has ended.
+    health: Option<Result<(Arc<str>, StatusReport), CallError>>,
+}
+
+/// The configured replicas, and those that were added to the cluster later.
+#[derive(Debug, Clone)]
+pub struct Directory {
+    replicas: BTreeMap<ReplicaId, Replica>,
+    /// Invariant: once set, it never changes, and all reports are from this cluster.
+    cluster: Option<Arc<str>>,
+}
+
+impl Directory {
+    /// Without a `cluster`, the process joins that of the first replica that confirms that it leads.
+    pub fn new(configured: impl IntoIterator<Item = ServiceAddress>, cluster: Option<Arc<str>>) -> Self {
+        let replicas = configured.into_iter().map(|ServiceAddress { id, service }| {
+            (id, Replica { address: service, is_configured: true, is_voter: true, health: None })
+        });
+        Self { replicas: replicas.collect(), cluster }
+    }
+
+    pub fn cluster(&self) -> Option<&Arc<str>> {
+        self.cluster.as_ref()
+    }
+
+    /// The id and service address of each replica, highest id first.
+    pub fn addresses(&self) -> impl Iterator<Item = (ReplicaId, &str)> {
+        self.replicas.iter().rev().map(|(id, replica)| (*id, replica.address.as_str()))
+    }
+
+    pub fn address(&self, id: ReplicaId) -> Option<&str> {
+        Some(&self.replicas.get(&id)?.address)
+    }
+
+    /// Records the status that a replica of `cluster` has sent.
+    pub fn reported(&mut self, id: ReplicaId, cluster: &Arc<str>, report: StatusReport) {
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let confirms = leads(&report);
+        replica.health = Some(Ok((Arc::clone(cluster), report)));
+        // Only a ready leader proves that its cluster has a quorum. A single replica may be left from an earlier one.
+        if confirms && self.cluster.is_none() {
+            self.cluster = Some(Arc::clone(cluster));
+        }
+        self.forget_other_clusters();
+        self.follow_members(id);
+    }
+
+    /// Records that the link to a replica has failed or is silent. Its last report ends with that.
+    pub fn failed(&mut self, id: ReplicaId, error: CallError) {
+        if let Some(replica) = self.replicas.get_mut(&id) {
+            replica.health = Some(Err(error));
+        }
+    }
+
+    fn forget_other_clusters(&mut self) {
+        let Some(own) = &self.cluster else { return };
+        for (id, replica) in &mut self.replicas {
+            if let Some(Ok((cluster, _))) = &replica.health
+                && cluster != own
+            {
+                replica.health = Some(Err(CallError::Api(wrong_cluster(Identity::Replica(*id), cluster, own))));
+            }
+        }
+    }
+
+    /// The members may have changed since the configuration was written.
+    fn follow_members(&mut self, reporter: ReplicaId) {
+        let Some(report) = self.report(reporter).cloned() else { return };
+        let new = |voter: &ServiceAddress| Replica {
+            address: voter.service.clone(),
+            is_configured: false,
+            is_voter: true,
+            health: None,
+        };
+        if self.leader().is_none_or(|(leader, _)| leader != reporter) {
+            // A follower's list can be old, so it only adds the leader that it follows.
+            if let Some(leader) = report.voters.iter().find(|voter| Some(voter.id) == report.leader) {
+                self.replicas.entry(leader.id).or_insert_with(|| new(leader));
+            }
+            return;
+        }
+        for replica in self.replicas.values_mut() {
+            replica.is_voter = false;
+        }
+        for voter in &report.voters {
+            let replica = self.replicas.entry(voter.id).or_insert_with(|| new(voter));
+            replica.is_voter = true;
+            replica.address.clone_from(&voter.service);
+        }
+        self.replicas.retain(|id, replica| replica.is_voter || replica.is_configured || *id == reporter);
+    }
+
+    fn report(&self, id: ReplicaId) -> Option<&StatusReport> {
+        let (_, report) = self.replicas.get(&id)?.health.as_ref()?.as_ref().ok()?;
+        Some(report)
+    }
+
+    /// Goes through the replicas from the highest id down, and returns the one that confirms that it leads.
+    pub fn leader(&self) -> Option<(ReplicaId, &StatusReport)> {
+        let mut found: Option<(ReplicaId, &StatusReport)> = None;
+        for (id, _) in self.addresses() {
+            let Some(report) = self.report(id).filter(|report| leads(report)) else { continue };
+            // A leader that hangs or is cut off cannot take its last report back. The higher term wins.
+            if found.is_none_or(|(_, earlier)| report.term > earlier.term) {
+                found = Some((id, report));
+            }
+        }
+        found
+    }
+
+    /// A follower and its leader, if this process reaches only the follower.
+    pub fn unreachable_leader(&self) -> Option<(ReplicaId, ReplicaId)> {
+        if self.leader().is_some() {
+            return None;
+        }
+        self.addresses().find_map(|(id, _)| {
+            let leader = self.report(id).filter(|report| report.role == Role::Follower && report.ready)?.leader?;
+            matches!(self.replicas.get(&leader)?.health, Some(Err(_))).then_some((id, leader))
+        })
+    }
+
+    /// The cluster to which this process should move: most voters belong to it, and it was restored since.
+    ///
+    /// Only an operator restores. Any other cluster can be an accident, such as empty disks or a forgotten directory, and
+    /// would sell again what is sold.
+    pub fn successor(&self) -> Option<&str> {
+        let own = self.cluster.as_deref()?;
+        // The old leader needs a moment to notice that its quorum is gone. A process that restarted before would join it again.
+        self.other_cluster().filter(|cluster| is_restored_after(cluster, own) && self.leader().is_none())
+    }
+
+    /// The cluster of most voters, if it is not that of this process.
+    fn other_cluster(&self) -> Option<&str> {
+        let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_deref());
+        clusters().find(|cluster| clusters().filter(|other| other == cluster).count() > self.voters().count() / 2)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = (&ReplicaId, &Replica)> {
+        self.replicas.iter().filter(|(_, replica)| replica.is_voter)
+    }
+
+    /// The voters without a link, each with the reason.
+    fn failures(&self) -> impl Iterator<Item = (ReplicaId, &CallError)> {
+        self.voters().filter_map(|(id, replica)| Some((*id, replica.health.as_ref()?.as_ref().err()?)))
+    }
+
+    /// The errors with which voters have rejected the handshake.
+    fn rejections(&self) -> impl Iterator<Item = &ApiError> {
+        self.failures().filter_map(|(_, error)| if let CallError::Api(error) = error { Some(error) } else { None })
+    }
+
+    /// Why this process will not find a leader until an operator acts, if that is so.
+    pub fn lasting_problem(&self) -> Option<String> {
+        if self.leader().is_some() || self.successor().is_some() {
+            return None;
+        }
+        let total = self.voters().count();
+        // A replica that waits to join a cluster is not a member.
+        let are_empty = self.rejections().filter(|error| error.kind == ErrorKind::MembershipConflict).count() == total;
+        match (&self.cluster, self.other_cluster()) {
+            (None, _) if are_empty => Some("the cluster is not initialized; if it is new, run 'bazaar init'".into()),
+            (Some(own), _) if are_empty => {
+                Some(format!("no replica has the data of cluster {own}; {LOST_CLUSTER_ADVICE}"))
+            }
+            (Some(own), Some(other)) => {
+                Some(format!("the replicas belong to cluster {other}, not to {own}; {LOST_CLUSTER_ADVICE}"))
+            }
+            _ if self.failures().filter(|(_, error)| error.needs_operator()).count() > total / 2 => Some(format!(
+                "most replicas reject this process{}; check the certificates and the configuration",
+                self.failure_details()
+            )),
+            _ => None,
+        }
+    }
+
+    fn failure_details(&self) -> String {
+        let failures: Vec<String> = self.failures().map(|(id, error)| format!("replica {id}: {error}")).collect();
+        if failures.is_empty() { String::new() } else { format!(" ({})", failures.join(", ")) }
+    }
+
+    /// Why there is no [`Self::leader`]: `no_quorum` or `no_leader`.
+    pub fn why_no_leader(&self) -> ApiError {
+        if let Some(problem) = self.lasting_problem() {
+            return ApiError::new(ErrorKind::NoLeader, problem);
+        }
+        let total = self.voters().count();
+        let quorum = total / 2 + 1;
+        let reachable = self.voters().filter(|(id, _)| self.report(**id).is_some()).count();
+        let (kind, reason) = if reachable < quorum {
+            (ErrorKind::NoQuorum, format!("{reachable} of {total} replicas reachable, need {quorum}"))
+        } else if let Some((_, leader)) = self.unreachable_leader() {
+            (ErrorKind::NoLeader, format!("replica {leader} leads, but this process cannot reach it"))
+        } else {
+            (ErrorKind::NoLeader, format!("no leader yet, {reachable} of {total} replicas reachable"))
+        };
+        ApiError::new(kind, format!("{reason}{}; try again", self.failure_details()))
+    }
+}
+
+fn leads(report: &StatusReport) -> bool {
+    report.role == Role::Leader && report.ready
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(ids: &[ReplicaId]) -> Vec<ServiceAddress> {
+        ids.iter().map(|id| ServiceAddress { id: *id, service: format!("replica-{id}:1") }).collect()
+    }
+
+    fn three() -> Directory {
+        Directory::new(addresses(&[1, 2, 3]), None)
+    }
+
+    fn leading(id: ReplicaId, term: u64) -> StatusReport {
+        StatusReport {
+            role: Role::Leader,
+            leader: Some(id),
+            term,
+            ready: true,
+            is_stalled: false,
+            no_space: false,
+            quorum_ack_age_ms: Some(1),
+            cluster_version: 1,
+            voters: addresses(&[1, 2, 3]),
+        }
+    }
+
+    fn following(leader: ReplicaId, term: u64) -> StatusReport {
+        StatusReport { role: Role::Follower, ..leading(leader, term) }
+    }
+
+    fn leader(directory: &Directory) -> Option<ReplicaId> {
+        directory.leader().map(|(id, _)| id)
+    }
+
+    fn ids(directory: &Directory) -> Vec<ReplicaId> {
+        directory.addresses().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn replicas_are_checked_from_the_highest_id_down() {
+        assert_eq!(ids(&three()), [3, 2, 1]);
+    }
+
+    #[test]
+    fn only_a_replica_that_confirms_it_counts_as_the_leader() {
+        let mut directory = three();
+        directory.reported(3, &"a".into(), following(2, 5));
+        directory.reported(2, &"a".into(), StatusReport { ready: false, ..leading(2, 5) });
+        assert_eq!(leader(&directory), None);
+        assert_eq!(directory.cluster(), None);
+        directory.reported(2, &"a".into(), leading(2, 5));
+        assert_eq!(leader(&directory), Some(2));
+        directory.failed(2, CallError::Refused);
+        assert_eq!(leader(&directory), None, "a report ends with its link");
+    }
+
+    #[test]
+    fn a_higher_term_replaces_a_silent_leader() {
+        for (old, new) in [(3, 1), (1, 3)] {
+            let mut directory = three();
+            directory.reported(old, &"a".into(), leading(old, 5));
+            directory.reported(new, &"a".into(), leading(new, 6));
+            directory.reported(old, &"a".into(), leading(old, 5));
+            assert_eq!(leader(&directory), Some(new));
+        }
+    }
+
+    #[test]
+    fn a_process_moves_only_to_a_restored_majority_and_only_when_its_own_leader_is_gone() {
+        for (other, successor) in [("restored-b", Some("restored-b")), ("b", None), ("restored-0", None)] {
+            let mut directory = three();
+            directory.reported(1, &other.into(), following(2, 9));
+            directory.reported(3, &"restored-a".into(), leading(3, 5));
+            directory.reported(2, &other.into(), StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) });
+            assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("restored-a"));
+            assert_eq!(leader(&directory), Some(3));
+            assert_eq!(ids(&directory), [3, 2, 1]);
+            assert_eq!(directory.successor(), None);
+            directory.reported(3, &"restored-a".into(), StatusReport { ready: false, ..leading(3, 5) });
+            assert_eq!(directory.successor(), successor);
+            assert_eq!(directory.lasting_problem().is_some(), successor.is_none());
+            directory.failed(1, CallError::Refused);
+            assert_eq!(directory.successor(), None, "one replica is not a majority");
+        }
+    }
+
+    #[test]
+    fn the_list_follows_the_members() {
+        let mut directory = three();
+        let voters = addresses(&[2, 4, 5]);
+        directory.reported(2, &"a".into(), StatusReport { voters: voters.clone(), ..following(4, 5) });
+        assert_eq!(ids(&directory), [4, 3, 2, 1], "a follower adds only its leader");
+        directory.reported(4, &"a".into(), StatusReport { voters, ..leading(4, 5) });
+        assert_eq!(ids(&directory), [5, 4, 3, 2, 1]);
+        directory.reported(4, &"a".into(), StatusReport { voters: addresses(&[2, 4]), ..leading(4, 5) });
+        assert_eq!(ids(&directory), [4, 3, 2, 1]);
+        directory.failed(4, CallError::Timeout);
+        assert!(directory.why_no_leader().message.starts_with("1 of 2 replicas reachable, need 2"));
+    }
+
+    #[test]
+    fn the_error_says_why_there_is_no_leader() {
+        let mut directory = three();
+        for id in 1..=3 {
+            directory.failed(id, CallError::Api(ApiError::new(ErrorKind::MembershipConflict, "not joined")));
+        }
+        assert!(directory.why_no_leader().message.contains("bazaar init"));
+        directory.reported(1, &"a".into(), following(3, 5));
+        directory.failed(2, CallError::Refused);
+        directory.failed(3, CallError::Timeout);
+        let error = directory.why_no_leader();
+        assert_eq!(error.kind, ErrorKind::NoQuorum);
+        let expected =
+            "1 of 3 replicas reachable, need 2 (replica 2: connection refused, replica 3: timeout); try again";
+        assert_eq!(error.message, expected);
+        directory.reported(2, &"a".into(), following(3, 5));
+        assert_eq!(directory.unreachable_leader(), Some((2, 3)));
+        assert!(directory.why_no_leader().message.starts_with("replica 3 leads, but this process cannot reach it"));
+    }
+}

@@ -1,0 +1,144 @@
+//! The handshake of a link: an HTTP upgrade whose header [`HELLO`] says who calls whom.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    extract::Request,
+    http::{HeaderValue, Method, StatusCode, Version, header},
+    response::{IntoResponse, Response},
+};
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::cluster_number::is_cluster_id,
+    internal::{Protocol, headers::CLUSTER_ID},
+};
+use bytes::Bytes;
+use hyper_util::rt::TokioIo;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    sync::mpsc,
+};
+
+use super::{Link, PADDING_BYTES, isolation::Cut};
+use crate::{
+    client::CallError,
+    connection::{Connection, read_body},
+    http::serve::{Transport, Upgrade},
+    security::tls::{Identity, Peer},
+};
+
+/// The value of the header `Upgrade`. Raise its number when programs can no longer read each other's messages.
+const PROTOCOL: &str = "bazaar-link/6";
+const HELLO: &str = "bazaar-hello";
+const PADDING: &str = "bazaar-padding";
+const ERROR_BYTES_MAX: usize = 16 * 1024;
+
+/// What the dialer of a link says.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Hello<P> {
+    pub from: Identity,
+    pub to: Identity,
+    /// `None` if the dialer has yet to learn its cluster.
+    pub cluster: Option<String>,
+    pub details: P,
+}
+
+impl<P: Protocol> Hello<P> {
+    /// Reads the request of a [`super::Dialer`], and checks that it is meant for the process `own` of `cluster`.
+    ///
+    /// # Errors
+    /// `invalid_request` if it is not an upgrade to this version of the protocol, `forbidden` if the certificate is that
+    /// of another process, `not_found` if it is meant for another process, and `wrong_cluster`.
+    pub fn of(request: &Request, own: Identity, cluster: &str) -> Result<Self, ApiError> {
+        let hello = Self::of_any_cluster(request, own)?;
+        // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
+        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
+            return Err(wrong_cluster(own, cluster, wanted));
+        }
+        Ok(hello)
+    }
+
+    /// Like [`Self::of`], without the check of the cluster. Use it to learn who calls, never to accept a link.
+    pub fn of_any_cluster(request: &Request, own: Identity) -> Result<Self, ApiError> {
+        let headers = request.headers();
+        let is_upgrade = headers.get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
+            && request.method() == Method::GET
+            && request.version() == Version::HTTP_11;
+        let hello = headers.get(HELLO).and_then(|hello| serde_json::from_slice::<Self>(hello.as_bytes()).ok());
+        let Some(hello) = hello.filter(|_| is_upgrade) else {
+            return Err(ApiError::invalid(format!(
+                "expected an upgrade to {PROTOCOL}; run the same version everywhere"
+            )));
+        };
+        if let Some(Peer(certified)) = request.extensions().get::<Peer>()
+            && *certified != hello.from
+        {
+            let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
+            return Err(ApiError::new(ErrorKind::Forbidden, message));
+        }
+        // An outdated address must not make the dialer believe that its cluster was replaced.
+        if hello.to != own {
+            let message = format!("this is the address of {own}, not of {}", hello.to);
+            return Err(ApiError::new(ErrorKind::NotFound, message));
+        }
+        Ok(hello)
+    }
+
+    /// Accepts the link. It works once the handler has returned the response. It does not count as a connection of the
+    /// listener, so the caller must limit the number of links.
+    ///
+    /// # Panics
+    /// If `cluster` is not valid in a header.
+    pub fn accept(&self, cluster: &str) -> (Response, Link<P::Down, P::Up>) {
+        let (upgrade, mut upgraded) = mpsc::channel(1);
+        let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
+        let mut response = (StatusCode::SWITCHING_PROTOCOLS, headers, Extension(Upgrade(upgrade))).into_response();
+        let value = |text: &str| HeaderValue::from_str(text).expect("the id of a cluster is visible ASCII");
+        response.headers_mut().insert(CLUSTER_ID, value(cluster));
+        response.headers_mut().insert(PADDING, value(&padding()));
+        // During a cut, the dialer never gets the first frame, so its handshake times out.
+        let cut = Cut::between(self.from, self.to);
+        (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None, cut))
+    }
+
+    /// The HTTP request to `host`.
+    pub(super) fn request(&self, host: &str) -> Request<Bytes> {
+        Request::get(P::PATH)
+            .header(header::HOST, host)
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, PROTOCOL)
+            .header(HELLO, serde_json::to_string(self).expect("a hello is plain JSON"))
+            .header(PADDING, padding())
+            .body(Bytes::new())
+            .expect("the host is that of an open connection, and the rest is visible ASCII")
+    }
+}
+
+pub(super) fn wrong_cluster(process: Identity, found: &str, wanted: &str) -> ApiError {
+    let message = format!("{process} belongs to cluster {found}, not to {wanted}");
+    ApiError { cluster_id: Some(found.into()), ..ApiError::new(ErrorKind::WrongCluster, message) }
+}
+
+fn padding() -> String {
+    "-".repeat(PADDING_BYTES)
+}
+
+/// Sends a [`Hello::request`]. Returns the bare connection, and the cluster of the other process.
+pub(super) async fn upgrade(
+    connection: &mut Connection,
+    request: Request<Bytes>,
+) -> Result<(Box<dyn Transport>, Arc<str>), CallError> {
+    let response = connection.send(request).await?;
+    let status = response.status();
+    let cluster = response.headers().get(CLUSTER_ID).and_then(|cluster| cluster.to_str().ok());
+    let cluster = cluster.filter(|cluster| is_cluster_id(cluster)).map(Arc::from);
+    let Some(cluster) = cluster.filter(|_| status == StatusCode::SWITCHING_PROTOCOLS) else {
+        return Err(CallError::of_response(status.as_u16(), &read_body(response.into_body(), ERROR_BYTES_MAX).await?));
+    };
+    let mut stream = BufReader::new(TokioIo::new(hyper::upgrade::on(response).await?));
+    // Wait for the listener's first frame. Bytes that were sent earlier could end up in the buffer of its HTTP parser.
+    stream.fill_buf().await.map_err(|error| CallError::of(&error, false, false))?;
+    Ok((Box::new(stream), cluster))
+}

@@ -1,0 +1,559 @@
+//! The one transport between our processes: a lasting connection over which both sides send messages (ADR 0004).
+//!
+//! # Who talks to whom
+//!
+//! | dialer | listener | links | protocol |
+//! |---|---|---|---|
+//! | frontend | every replica | one for operations and status, one for queries | `ClientHello` |
+//! | frontend | the catalog | one for its cache: lease, invalidations and misses | `CacheHello` |
+//! | catalog | every replica | one for operations and status | `ClientHello` |
+//! | catalog | every replica | one for its lease and the changed stocks | `CatalogHello` |
+//! | replica | every other replica | one for votes, heartbeats and status, one for entries and snapshots | `PeerHello` |
+//!
+//! A link carries its messages in order, so a long one delays all behind it. That is the only reason for a second link
+//! between two processes. All links are opened in advance and kept open, so a failover waits for no handshake.
+//!
+//! # The life of a link
+//!
+//! A [`Dialer`] resolves the name of the other process, connects, and sends an HTTP upgrade. So a link has the port, the
+//! TLS and the limits of an ordinary listener. The request says who calls, whom it wants to reach, and in which cluster.
+//! The listener checks all three ([`Hello::of`]). If the address leads to another process, for example because two
+//! containers have swapped their addresses, the handshake fails. The dialer tries again a moment later, and resolves the
+//! name again. After the handshake, nothing has to name the cluster or the sender any more.
+//!
+//! From then on, both sides send frames: a length of four bytes, big-endian, and a record. Sending never waits, so a slow
+//! process cannot hold up the others. A message either arrives, once and in order, or the link closes.
+//!
+//! A *call* is a message with a [`ReplyTo`] in it. Its reply goes straight to the caller, and so can overtake messages
+//! that wait to be received. A call has no time limit: it ends with its reply, or with its link. A transfer may
+//! therefore take as long as it needs, and only one question is left: when does a link close?
+//!
+//! # Pings
+//!
+//! Both sides send a ping five times a second, and the other side returns it. That is our only measure of the network:
+//!
+//! - The **round trip** is the shortest of the last second. Load delays single pings, but hardly ever all of them.
+//! - Any byte that arrives is **progress**, also a part of a large frame. After half a second without one, the link is
+//!   *silent*, and callers look for another way. If that happens again and again, it is *unstable*, which operators
+//!   are told. After three seconds the link closes. TCP itself would keep trying for minutes, with growing pauses,
+//!   while a new connection works as soon as the network does.
+//! - Some networks lose large packets and carry small ones. Heartbeats would then keep a leader in office whose entries
+//!   never arrive. So the handshake and every tenth ping are padded to **fill a packet**. TCP delivers nothing behind a
+//!   lost packet, so such a link falls silent and cannot be opened again. Nothing else has to know about this fault.
+//!
+//! # What ends with a link
+//!
+//! Whatever one side knows about the other belongs to the link: a frontend's view of a replica, the content of a cache, a
+//! snapshot that is half received. When the link closes, that knowledge is dropped, and the next link starts afresh.
+//! So no message needs a number that tells it from a late or repeated one.
+//!
+//! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
+//! for the lease to end (`docs/internals/leases.md`).
+//!
+//! In a local cluster, people can cut the links of a replica on purpose: see [`isolation`].
+
+mod dial;
+pub mod directory;
+mod handshake;
+pub mod isolation;
+mod pulse;
+pub mod replicas;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    marker::PhantomData,
+    net::IpAddr,
+    ops::Deref,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_protocol::internal::ReplyTo;
+use bazaar_shop::codec;
+use bytes::{Buf, Bytes, BytesMut};
+use futures::{FutureExt, future::Either};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
+    sync::{mpsc, oneshot},
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+pub use self::{dial::Dialer, handshake::Hello};
+use self::{
+    isolation::Cut,
+    pulse::{PING_EVERY, Pulse},
+};
+use crate::{
+    client::CallError,
+    http::serve::Transport,
+    process::clock::ticks,
+    telemetry::{
+        request_context::{RequestContext, RequestId},
+        traces::{Span, TracePoint},
+    },
+};
+
+/// The largest frame on any link.
+pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The MTU of Ethernet.
+const PADDING_BYTES: usize = 1_500;
+const PINGS_PER_PADDING: u32 = 10;
+/// Frames that wait in each direction.
+const QUEUED_FRAMES_MAX: usize = 1_024;
+const LENGTH_BYTES: usize = 4;
+const READ_BYTES: usize = 16 * 1024;
+const REQUEST_ID_BYTES_MAX: usize = 256;
+
+/// What a link sends after the length.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Frame<M> {
+    /// `sent_at` is the age of the link at the sender.
+    Ping {
+        sent_at: Duration,
+        padding: Bytes,
+    },
+    Pong {
+        sent_at: Duration,
+    },
+    Message(M, Cause),
+    /// The number in the call's [`ReplyTo`], and a record.
+    Reply(u64, Bytes),
+}
+
+/// The request for which a message was sent, if any: what the headers `X-Request-Id` and `traceparent` say in HTTP.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Cause {
+    request: Option<String>,
+    trace: Option<String>,
+}
+
+impl Cause {
+    fn of(context: Option<&RequestContext>) -> Self {
+        Self {
+            request: context.map(|context| context.id.as_str().to_owned()),
+            trace: context.and_then(|context| context.trace.as_ref()).map(TracePoint::header),
+        }
+    }
+
+    /// Runs `work` in the context of that request.
+    // Not an `async fn`, whose future would hold three copies of `work`.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
+        let Some(id) = id else { return Either::Left(work) };
+        let mut span = self.trace.and_then(|trace| Span::serve("request", &TracePoint::parse(&trace)?).map(Box::new));
+        if let Some(span) = &mut span {
+            span.set("request.id", id.as_str().to_owned());
+        }
+        Either::Right(RequestContext::of(id).within(span.as_deref()).scope(work).inspect(move |_| drop(span)))
+    }
+}
+
+/// One end of a link, which sends `Out` and receives `In`. Dropping it closes the connection.
+pub struct Link<Out, In> {
+    sender: LinkSender<Out>,
+    incoming: mpsc::Receiver<(In, Cause)>,
+}
+
+/// The sending half of a [`Link`], and what the link has measured. Cheap to clone.
+pub struct LinkSender<Out> {
+    shared: Arc<LinkCore>,
+    messages: PhantomData<fn(Out)>,
+}
+
+struct LinkCore {
+    /// The cluster of the process that has accepted the link.
+    cluster: Arc<str>,
+    /// The address from which this host has dialed.
+    local_ip: Option<IpAddr>,
+    outgoing: mpsc::Sender<Vec<u8>>,
+    closed: CancellationToken,
+    opened_at: Instant,
+    pulse: Mutex<Pulse>,
+    calls: Mutex<Calls>,
+}
+
+/// The calls that have no reply yet.
+#[derive(Default)]
+struct Calls {
+    last: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<Bytes>>,
+}
+
+impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
+    /// Starts a link on the connection that `stream` returns. Messages can be sent before it has.
+    fn start(
+        stream: impl Future<Output = Option<Box<dyn Transport>>> + Send + 'static,
+        frame_bytes_max: usize,
+        cluster: Arc<str>,
+        local_ip: Option<IpAddr>,
+        cut: Cut,
+    ) -> Self {
+        let (outgoing, to_write) = mpsc::channel(QUEUED_FRAMES_MAX);
+        let (received, incoming) = mpsc::channel(QUEUED_FRAMES_MAX);
+        let opened_at = Instant::now();
+        let shared = Arc::new(LinkCore {
+            cluster,
+            local_ip,
+            outgoing,
+            closed: CancellationToken::new(),
+            opened_at,
+            pulse: Mutex::new(Pulse::new(opened_at)),
+            calls: Mutex::default(),
+        });
+        let sender = LinkSender { shared: Arc::clone(&shared), messages: PhantomData };
+        tokio::spawn(async move {
+            let running = async {
+                let Some(stream) = stream.await else { return };
+                let transfer = Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max);
+                // A task of its own, so that a frame does not also poll the timer of the pings.
+                let transfer = tokio::spawn(cut.suspending(transfer));
+                let result = tokio::select! {
+                    joined = AbortOnDropHandle::new(transfer) => joined.unwrap_or_else(|panic| Err(panic.into())),
+                    error = shared.ping() => Err(error),
+                };
+                tracing::debug!(?result, "a link has closed");
+            };
+            shared.closed.run_until_cancelled(running).await;
+            // Whoever sees the end of the messages must find the link closed.
+            shared.close();
+            drop(received);
+        });
+        Self { sender, incoming }
+    }
+}
+
+impl<Out, In> Link<Out, In> {
+    /// The next message, or `None` if the link has closed. Cancelling this loses no message.
+    pub async fn receive(&mut self) -> Option<(In, Cause)> {
+        self.incoming.recv().await
+    }
+
+    pub fn sender(&self) -> LinkSender<Out> {
+        self.sender.clone()
+    }
+}
+
+impl<Out, In> Deref for Link<Out, In> {
+    type Target = LinkSender<Out>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.sender
+    }
+}
+
+impl<Out, In> Drop for Link<Out, In> {
+    fn drop(&mut self) {
+        self.sender.close();
+    }
+}
+
+impl<Out: Serialize> LinkSender<Out> {
+    /// Sends a message for the request `context`. Either it arrives, in order, or the link closes.
+    pub fn send(&self, message: &Out, context: Option<&RequestContext>) {
+        self.shared.send(&Frame::Message(message, Cause::of(context)));
+    }
+
+    /// Sends a periodic message, unless many others are waiting, for example behind a long transfer.
+    pub fn offer(&self, message: &Out) {
+        self.shared.offer(&Frame::Message(message, Cause::default()));
+    }
+
+    /// Sends the message that `make` returns, at once. The result waits for the reply.
+    ///
+    /// # Errors
+    /// [`CallError::Broken`] if the link closes first. The other side may have executed the call.
+    pub fn call<T: DeserializeOwned, F: FnOnce(ReplyTo<T>) -> Out>(
+        &self,
+        make: F,
+        context: Option<&RequestContext>,
+    ) -> impl Future<Output = Result<T, CallError>> + use<Out, T, F> {
+        let (sender, reply) = oneshot::channel();
+        let number = self.shared.register(sender);
+        self.send(&make(ReplyTo(number, PhantomData)), context);
+        async move {
+            let reply = reply.await.map_err(|_| CallError::Broken("the connection closed".into()))?;
+            codec::decode(&reply).map_err(|error| CallError::Broken(error.to_string()))
+        }
+    }
+}
+
+impl<Out> LinkSender<Out> {
+    /// Answers a call that has arrived over this link.
+    pub fn reply<T: Serialize>(&self, to: ReplyTo<T>, reply: &T) {
+        self.shared.send(&Frame::<()>::Reply(to.0, codec::encode(reply).into()));
+    }
+
+    /// The cluster of the process that has accepted the link.
+    pub fn cluster(&self) -> &Arc<str> {
+        &self.shared.cluster
+    }
+
+    /// The address from which this host has dialed; `None` if it has accepted the link.
+    pub fn local_ip(&self) -> Option<IpAddr> {
+        self.shared.local_ip
+    }
+
+    /// The shortest round trip of about the last second; `None` before the first one, and once the link has closed.
+    pub fn round_trip(&self) -> Option<Duration> {
+        if self.is_open() { self.shared.pulse.lock().round_trip() } else { None }
+    }
+
+    /// Whether nothing has arrived for about half a second. A pause of this process does not count.
+    pub fn is_silent(&self) -> bool {
+        self.shared.pulse.lock().is_silent()
+    }
+
+    /// Whether the link has fallen silent repeatedly in the last seconds.
+    pub fn is_unstable(&self) -> bool {
+        self.shared.pulse.lock().is_unstable(Instant::now())
+    }
+
+    /// When a part of a frame last arrived whose rest was still under way.
+    pub fn partly_received_at(&self) -> Option<Instant> {
+        self.shared.pulse.lock().partly_received_at
+    }
+
+    pub fn is_open(&self) -> bool {
+        !self.shared.closed.is_cancelled()
+    }
+
+    /// Whether both belong to the same link.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Closes the connection. Messages that wait to be sent are lost, and calls fail.
+    pub fn close(&self) {
+        self.shared.close();
+    }
+
+    pub async fn closed(&self) {
+        self.shared.closed.cancelled().await;
+    }
+}
+
+impl<Out> Clone for LinkSender<Out> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), messages: PhantomData }
+    }
+}
+
+impl<Out> std::fmt::Debug for LinkSender<Out> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LinkSender").field("is_open", &self.is_open()).finish()
+    }
+}
+
+impl LinkCore {
+    fn send(&self, frame: &Frame<impl Serialize>) {
+        // Nothing may follow a frame that was dropped, or the receiver would see a gap.
+        if self.closed.is_cancelled() {
+            return self.close();
+        }
+        let queued = self.outgoing.try_send(codec::encode(frame));
+        if queued.is_err() {
+            self.close();
+        }
+    }
+
+    fn offer(&self, frame: &Frame<impl Serialize>) {
+        if self.outgoing.capacity() > QUEUED_FRAMES_MAX / 2 {
+            self.send(frame);
+        }
+    }
+
+    /// Returns the number of the new call. If the link is closed, sending the call drops `reply` again.
+    fn register(&self, reply: oneshot::Sender<Bytes>) -> u64 {
+        let mut calls = self.calls.lock();
+        calls.last += 1;
+        let number = calls.last;
+        calls.waiting.insert(number, reply);
+        number
+    }
+
+    fn close(&self) {
+        self.closed.cancel();
+        self.calls.lock().waiting.clear();
+    }
+
+    /// Writes and reads frames until the connection ends.
+    async fn transfer<In: DeserializeOwned>(
+        self: Arc<Self>,
+        stream: Box<dyn Transport>,
+        to_write: mpsc::Receiver<Vec<u8>>,
+        received: mpsc::Sender<(In, Cause)>,
+        frame_bytes_max: usize,
+    ) -> io::Result<()> {
+        let (reader, writer) = tokio::io::split(stream);
+        tokio::select! {
+            biased;
+            result = write(writer, to_write) => result,
+            result = self.read(reader, &received, frame_bytes_max) => result,
+        }
+    }
+
+    async fn read<In: DeserializeOwned>(
+        &self,
+        mut reader: impl AsyncRead + Unpin,
+        received: &mpsc::Sender<(In, Cause)>,
+        frame_bytes_max: usize,
+    ) -> io::Result<()> {
+        let mut buffer = BytesMut::new();
+        loop {
+            // The buffer grows as bytes arrive. If a length alone reserved memory, four bytes could claim megabytes.
+            buffer.reserve(READ_BYTES);
+            let bytes = reader.read_buf(&mut buffer).await?;
+            if bytes == 0 {
+                return Ok(());
+            }
+            let now = Instant::now();
+            if self.pulse.lock().is_dead(now) {
+                // This process was paused. What has waited for it is too old, and the other side has given up.
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            self.pulse.lock().heard(now);
+            while let Some(frame) = next_frame(&mut buffer, frame_bytes_max)? {
+                if let Some(message) = self.handle(codec::decode(&frame).map_err(io::Error::other)?) {
+                    received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+                }
+            }
+            if !buffer.is_empty() {
+                self.pulse.lock().partly_received_at = Some(now);
+            }
+        }
+    }
+
+    /// Returns the message, if the frame is not for the link itself.
+    fn handle<In>(&self, frame: Frame<In>) -> Option<(In, Cause)> {
+        match frame {
+            Frame::Message(message, cause) => return Some((message, cause)),
+            Frame::Ping { sent_at, .. } => self.offer(&Frame::<()>::Pong { sent_at }),
+            Frame::Pong { sent_at } => self.pulse.lock().measured(self.opened_at.elapsed().saturating_sub(sent_at)),
+            Frame::Reply(number, reply) => {
+                let caller = self.calls.lock().waiting.remove(&number)?;
+                // This fails if the caller has given up.
+                let _ = caller.send(reply);
+            }
+        }
+        None
+    }
+
+    /// Sends pings until the other side has been silent for too long.
+    async fn ping(&self) -> io::Error {
+        let mut ticks = ticks(PING_EVERY);
+        for count in (1..=PINGS_PER_PADDING).cycle() {
+            ticks.tick().await;
+            let now = Instant::now();
+            if self.pulse.lock().is_dead(now) {
+                break;
+            }
+            self.pulse.lock().pinged(now);
+            let padding =
+                if count == PINGS_PER_PADDING { Bytes::from_static(&[0; PADDING_BYTES]) } else { Bytes::new() };
+            self.offer(&Frame::<()>::Ping { sent_at: now - self.opened_at, padding });
+        }
+        io::ErrorKind::TimedOut.into()
+    }
+}
+
+/// Takes the first frame out of the buffer, if it is complete.
+///
+/// # Errors
+/// If it is longer than `bytes_max`.
+pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Option<BytesMut>> {
+    let Some(length) = buffer.first_chunk() else { return Ok(None) };
+    let length = u32::from_be_bytes(*length) as usize;
+    if length > bytes_max {
+        return Err(io::Error::other(format!("a frame has {length} bytes, but at most {bytes_max} are allowed")));
+    }
+    if buffer.len() < LENGTH_BYTES + length {
+        return Ok(None);
+    }
+    buffer.advance(LENGTH_BYTES);
+    Ok(Some(buffer.split_to(length)))
+}
+
+async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
+    let mut writer = BufWriter::with_capacity(READ_BYTES, writer);
+    while let Some(frame) = frames.recv().await {
+        writer.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
+        writer.write_all(&frame).await?;
+        if frames.is_empty() {
+            writer.flush().await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+
+    fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
+        let stream: Box<dyn Transport> = Box::new(stream);
+        Link::start(async { Some(stream) }, 1_024, "test".into(), None, Cut::NEVER)
+    }
+
+    #[tokio::test]
+    async fn a_slow_message_arrives_while_a_silent_link_closes() {
+        let (near, mut peer) = duplex(16_384);
+        let mut slow: Link<(), String> = over(near);
+        let (near, _silent_peer) = duplex(16_384);
+        let mut silent: Link<(), String> = over(near);
+        let text = "x".repeat(15);
+        let frame = codec::encode(&Frame::Message(&text, Cause::default()));
+        peer.write_u32(frame.len().try_into().unwrap()).await.unwrap();
+        for byte in frame {
+            tokio::time::sleep(PING_EVERY).await;
+            peer.write_u8(byte).await.unwrap();
+        }
+        assert_eq!(slow.receive().await.unwrap().0, text);
+        assert!(slow.partly_received_at().is_some());
+        assert!(silent.receive().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_call_ends_with_its_own_reply_or_with_its_link() {
+        let (near, far) = duplex(4_096);
+        let caller: Link<(u8, ReplyTo<u8>), ()> = over(near);
+        let mut callee: Link<(), (u8, ReplyTo<u8>)> = over(far);
+        let [first, second, lost] = [1, 2, 3].map(|number| caller.call(move |to| (number, to), None));
+        let mut calls = Vec::new();
+        for _ in 0..3 {
+            calls.push(callee.receive().await.unwrap().0);
+        }
+        for (number, to) in calls.into_iter().take(2).rev() {
+            callee.reply(to, &(number * 10));
+        }
+        assert_eq!((first.await, second.await), (Ok(10), Ok(20)));
+        drop(callee);
+        assert!(lost.await.is_err());
+        assert!(caller.call(|to| (4, to), None).await.is_err(), "a call on a closed link fails too");
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_drops_periodic_messages_and_closes_the_link_for_others() {
+        let (near, _far) = duplex(1);
+        let link: Link<u8, ()> = over(near);
+        (0..2 * QUEUED_FRAMES_MAX).for_each(|_| link.offer(&1));
+        assert!(link.is_open());
+        (0..QUEUED_FRAMES_MAX).for_each(|_| link.send(&1, None));
+        assert!(!link.is_open());
+    }
+
+    #[tokio::test]
+    async fn an_invalid_frame_closes_the_link() {
+        for bytes in [&[0xff; 4][..], &[0, 0, 0, 0], &[0, 0, 0, 2, 1, 9]] {
+            let (near, mut far) = duplex(4_096);
+            let mut link: Link<(), ()> = over(near);
+            far.write_all(bytes).await.unwrap();
+            assert!(link.receive().await.is_none());
+            assert!(!link.shared.pulse.lock().is_dead(Instant::now()), "{bytes:?}");
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Keeps a link to every replica, for a frontend or the catalog, and checks their health over it.
+
+use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+
+use bazaar_protocol::{
+    ReplicaId,
+    api::ServiceAddress,
+    config::ClusterConfig,
+    internal::{ClientHello, ToReplica},
+};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{Dialer, LinkSender, directory::Directory};
+use crate::{
+    client::CallError,
+    process::{clock::ticks, start::Replaced},
+    security::tls::{Connector, Identity},
+};
+
+/// Short, because a silent replica delays the shutdown by this time.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The replicas as one process sees them.
+pub struct Replicas {
+    own: Identity,
+    connector: Connector,
+    check_every: Duration,
+    directory: watch::Sender<Directory>,
+    links: Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>,
+    /// The public listener of a frontend, until it leaves.
+    public: Mutex<Option<SocketAddr>>,
+}
+
+impl Replicas {
+    /// `cluster` is the one that the process belongs to, if it knows that already. A frontend names its `public` listener.
+    pub fn new(
+        config: &ClusterConfig,
+        connector: Connector,
+        cluster: Option<Arc<str>>,
+        public: Option<SocketAddr>,
+    ) -> Arc<Self> {
+        let configured = config
+            .replicas
+            .iter()
+            .map(|replica| ServiceAddress { id: replica.id, service: replica.service.to_string() });
+        Arc::new(Self {
+            own: if public.is_some() { Identity::Frontend } else { Identity::Catalog },
+            connector,
+            check_every: Duration::from_millis(config.frontend.health_check_interval_ms.max(1)),
+            directory: watch::Sender::new(Directory::new(configured, cluster)),
+            links: Mutex::default(),
+            public: Mutex::new(public),
+        })
+    }
+
+    /// Do not hold the result across an await.
+    pub fn directory(&self) -> watch::Ref<'_, Directory> {
+        self.directory.borrow()
+    }
+
+    pub fn watch(&self) -> watch::Receiver<Directory> {
+        self.directory.subscribe()
+    }
+
+    /// The cluster of this process; `None` until it has found a leader. It never changes afterwards.
+    pub fn cluster(&self) -> Option<Arc<str>> {
+        self.directory().cluster().cloned()
+    }
+
+    /// Waits until [`Self::cluster`] is known.
+    pub async fn joined(&self) -> Arc<str> {
+        // It cannot fail: `self` holds the sender.
+        let _ = self.watch().wait_for(|directory| directory.cluster().is_some()).await;
+        self.cluster().expect("it has just been set")
+    }
+
+    /// The link for operations, if it is open.
+    pub fn link(&self, id: ReplicaId) -> Option<LinkSender<ToReplica>> {
+        self.links.lock().get(&id).filter(|link| link.is_open()).cloned()
+    }
+
+    /// The round trip to the farthest replica.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.links.lock().values().filter_map(LinkSender::round_trip).max().unwrap_or_default()
+    }
+
+    /// Runs until the cluster is replaced. The process must then start again.
+    pub async fn run(self: &Arc<Self>) -> Replaced {
+        let mut directory = self.watch();
+        tokio::select! {
+            never = self.for_each(|id, dialer| Arc::clone(self).stay_connected(id, dialer)) => match never {},
+            never = self.check_health() => match never {},
+            Ok(directory) = directory.wait_for(|directory| directory.successor().is_some()) => {
+                Replaced { successor: directory.successor().unwrap_or_default().to_owned() }
+            }
+        }
+    }
+
+    /// Runs one task for each replica, for as long as it is listed at its address.
+    pub async fn for_each<F>(&self, start: impl Fn(ReplicaId, Dialer) -> F) -> Infallible
+    where
+        F: Future<Output = Infallible> + Send + 'static,
+    {
+        let mut directory = self.watch();
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeMap::new();
+        loop {
+            let listed: Vec<(ReplicaId, String)> =
+                directory.borrow_and_update().addresses().map(|(id, address)| (id, address.to_owned())).collect();
+            running.retain(|replica, task: &mut tokio::task::AbortHandle| {
+                if !listed.contains(replica) {
+                    task.abort();
+                }
+                listed.contains(replica)
+            });
+            for replica in listed {
+                running.entry(replica).or_insert_with_key(|(id, address)| {
+                    let dialer = Dialer::new(self.connector.clone(), self.own, Identity::Replica(*id), address.clone());
+                    tasks.spawn(start(*id, dialer))
+                });
+            }
+            tokio::select! {
+                _ = directory.changed() => {}
+                Some(Err(error)) = tasks.join_next() => if error.is_panic() {
+                    std::panic::resume_unwind(error.into_panic());
+                },
+            }
+        }
+    }
+
+    async fn stay_connected(self: Arc<Self>, id: ReplicaId, mut dialer: Dialer) -> Infallible {
+        loop {
+            let error = match dialer.dial(ClientHello { wants_status: true }, self.cluster().as_deref()).await {
+                Ok(mut link) => {
+                    self.note_address(&link);
+                    self.links.lock().insert(id, link.sender());
+                    link.offer(&self.health_check());
+                    while let Some((report, _)) = link.receive().await {
+                        self.update(|directory| directory.reported(id, link.cluster(), report));
+                        // The link is from before this process knew its cluster.
+                        if self.cluster().is_some_and(|own| own != *link.cluster()) {
+                            break;
+                        }
+                    }
+                    CallError::Broken("the connection closed".into())
+                }
+                Err(error) => error,
+            };
+            self.update(|directory| directory.failed(id, error));
+        }
+    }
+
+    /// Asks every replica for its status, from the highest id down. Replicas also report changes unasked.
+    async fn check_health(&self) -> Infallible {
+        let mut ticks = ticks(self.check_every);
+        let mut was_unreachable = None;
+        let mut checks_in_a_row = 0;
+        loop {
+            ticks.tick().await;
+            let ids: Vec<ReplicaId> = self.directory().addresses().map(|(id, _)| id).collect();
+            for id in ids {
+                let Some(link) = self.link(id) else { continue };
+                if link.is_silent() {
+                    self.update(|directory| directory.failed(id, CallError::Timeout));
+                }
+                link.offer(&self.health_check());
+            }
+            // A follower needs a moment to notice that its leader is gone, so one check proves nothing.
+            let unreachable = if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { None };
+            checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_u64 };
+            was_unreachable = unreachable;
+            if let Some((follower, leader)) = unreachable
+                && checks_in_a_row >= 2
+                && let Some(link) = self.link(follower)
+            {
+                if checks_in_a_row == 2 {
+                    tracing::warn!(
+                        leader,
+                        "cannot reach the leader, but replica {follower} can; asking it to take over"
+                    );
+                }
+                // The leader decides, because other frontends may reach it.
+                link.offer(&ToReplica::Lead);
+            }
+        }
+    }
+
+    fn health_check(&self) -> ToReplica {
+        ToReplica::CheckHealth { frontend: self.public(), warnings: crate::telemetry::warnings::all() }
+    }
+
+    /// The address of a frontend's public listener, as far as possible one that tells it from those on other hosts.
+    pub fn public(&self) -> Option<SocketAddr> {
+        *self.public.lock()
+    }
+
+    /// Replaces `0.0.0.0` and `127.0.0.1` in [`Self::public`] with the address from which this host reaches a replica.
+    fn note_address(&self, link: &LinkSender<ToReplica>) {
+        if let Some(public) = self.public.lock().as_mut()
+            && let Some(local) = link.local_ip()
+            && (public.ip().is_unspecified() || (public.ip().is_loopback() && !local.is_loopback()))
+        {
+            public.set_ip(local);
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Directory)) {
+        self.directory.send_modify(|directory| {
+            let before = directory.leader().map(|(id, _)| id);
+            change(directory);
+            match directory.leader() {
+                Some((replica, report)) if before != Some(replica) => {
+                    tracing::info!(replica, term = report.term, "found the leader");
+                }
+                None if before.is_some() => tracing::info!(replica = before, "lost the leader; checking the others"),
+                _ => {}
+            }
+        });
+    }
+
+    /// Tells the replicas that this frontend stops, and waits until they have closed their links.
+    pub async fn leave(&self) {
+        // Otherwise the next link would announce it again.
+        *self.public.lock() = None;
+        let links: Vec<_> = self.links.lock().values().cloned().collect();
+        for link in &links {
+            link.send(&ToReplica::Leave, None);
+        }
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, join_all(links.iter().map(LinkSender::closed))).await;
+    }
+}

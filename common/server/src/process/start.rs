@@ -1,0 +1,287 @@
+//! Starts a process: arguments, configuration, logs, listeners and signals.
+
+use std::{
+    future::Future,
+    io::{IsTerminal, Write},
+    net::IpAddr,
+    num::NonZeroUsize,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow, bail};
+use bazaar_protocol::{Address, config::ClusterConfig};
+use clap::{Args, ValueEnum};
+use rustix::io::Errno;
+use tokio::{
+    net::TcpListener,
+    runtime::Builder,
+    signal::unix::{SignalKind, signal},
+};
+use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
+
+use crate::{
+    process::{open_files, output},
+    security::{
+        args::{self, SecurityArgs},
+        tls,
+    },
+    telemetry::{
+        logs::{FlushAtEnd, LOGS},
+        metrics::metrics_handle,
+        request_log::{SLOW_REQUEST_MS_DEFAULT, set_slow_ms},
+        traces::Traces,
+    },
+};
+
+/// A process whose limit of open files allows fewer connections does not start.
+const CONNECTIONS_MIN: u64 = 128;
+/// How long a process waits at its end for blocking work, such as name lookups.
+const BLOCKED_MAX: Duration = Duration::from_secs(5);
+/// Short, because the duration of an upkeep grows with the number of samples since the last one.
+const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// A process belongs to one cluster for as long as it runs. With this error, [`main_with`] starts the program again.
+#[derive(Debug, thiserror::Error)]
+#[error("most replicas now belong to the restored cluster {successor}")]
+pub struct Replaced {
+    pub successor: String,
+}
+
+/// The arguments that all processes share.
+#[derive(Debug, Clone, Args)]
+pub struct CommonArgs {
+    /// Configuration file of the cluster.
+    #[arg(long, env = "BAZAAR_CONFIG", default_value = "config/cluster.toml", value_name = "FILE")]
+    pub config: PathBuf,
+    /// Format of the log lines on standard error.
+    #[arg(long, env = "BAZAAR_LOG_FORMAT", default_value = "text")]
+    pub log_format: LogFormat,
+    /// Log requests that take at least this long, in milliseconds. 0 turns it off.
+    #[arg(long, env = "BAZAAR_SLOW_REQUEST_MS", default_value_t = SLOW_REQUEST_MS_DEFAULT, value_name = "MS")]
+    pub slow_request_ms: u64,
+    /// Send traces to this OpenTelemetry collector (OTLP over HTTP), such as http://127.0.0.1:4318.
+    #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
+    pub otlp_endpoint: Option<String>,
+    /// Share of requests to trace, from 0 to 1. Requests that are already part of a trace are always traced.
+    #[arg(long, env = "BAZAAR_TRACE_RATIO", default_value_t = 0.01, value_name = "RATIO")]
+    pub trace_ratio: f64,
+    /// Which log lines to write, such as `warn,openraft=error`.
+    #[arg(long, env = "BAZAAR_LOG", default_value = "info,openraft=error", value_name = "FILTER")]
+    pub log: String,
+    #[command(flatten)]
+    pub security: SecurityArgs,
+    /// Check the arguments, the configuration and its files, print the listeners, and exit.
+    #[arg(long)]
+    pub check: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+impl CommonArgs {
+    pub fn load_config(&self) -> Result<ClusterConfig> {
+        let mut config = read_cluster_config(&self.config)?;
+        self.security.apply(&mut config, |file| self.beside_config(file))?;
+        args::check_tokens(&config)?;
+        Ok(config)
+    }
+
+    /// Paths in the configuration are relative to the folder of the configuration file.
+    pub fn beside_config(&self, path: &str) -> PathBuf {
+        self.config.parent().unwrap_or(Path::new(".")).join(path)
+    }
+
+    fn start_logs(&self) -> Result<()> {
+        let filter = EnvFilter::try_new(&self.log).with_context(|| format!("invalid log filter '{}'", self.log))?;
+        let logs = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(|| &LOGS)
+            // They would block if standard error does.
+            .log_internal_errors(false)
+            .with_ansi(
+                std::io::stderr().is_terminal()
+                    && std::env::var_os("NO_COLOR").is_none()
+                    && !super::output::is_dumb_terminal(),
+            );
+        match self.log_format {
+            LogFormat::Text => logs.with_target(false).init(),
+            LogFormat::Json => logs.json().flatten_event(true).init(),
+        }
+        LOGS.start().context("cannot start the thread that writes the log")
+    }
+}
+
+pub fn read_cluster_config(path: &Path) -> Result<ClusterConfig> {
+    let text = read_config_file(path).map_err(|error| anyhow!("{error:#}; choose another file with --config"))?;
+    ClusterConfig::parse(&text).with_context(|| path.display().to_string())
+}
+
+pub fn read_config_file(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Binds a listener. `what` names it in errors, such as "the frontend's public listener".
+pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Result<TcpListener> {
+    let mut result = TcpListener::bind((address.host(), address.port())).await;
+    // '[::]' stands for all addresses of both families, so it must also work with a kernel that has no IPv6.
+    let lacks_family = result.as_ref().is_err_and(|error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT));
+    if lacks_family && address.ip().is_some_and(|ip| ip.is_unspecified()) {
+        result = TcpListener::bind(("0.0.0.0", address.port())).await;
+    }
+    match result {
+        Ok(listener) => {
+            let bound = listener.local_addr().with_context(|| format!("cannot get the address of {what}"))?;
+            args::check_exposure(bound, what, config)?;
+            warn_if_loopback(address, bound.ip(), what);
+            Ok(listener)
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            bail!(
+                "{what} cannot listen on {address}: port {} is in use; stop the process that uses it or choose another \
+                 address",
+                address.port()
+            )
+        }
+        Err(error) => Err(error).with_context(|| format!("{what} cannot listen on {address}")),
+    }
+}
+
+/// Warns if a listener's host name resolves to loopback. Debian maps a machine's own name to 127.0.1.1, so the process
+/// looks healthy there, while all other machines get "connection refused".
+pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) {
+    let host = address.host();
+    let is_meant = address.ip().is_some() || host.split('.').any(|label| label.eq_ignore_ascii_case("localhost"));
+    if resolved.is_loopback() && !is_meant {
+        tracing::warn!(
+            "other machines cannot reach {what}, because {host} resolves to the loopback address {resolved} here; \
+             correct /etc/hosts, or set the listen address to 0.0.0.0:{} (see --help)",
+            address.port()
+        );
+    }
+}
+
+/// Runs a process whose tasks share this many threads (ADR 0009). SIGTERM and SIGINT cancel the token that `run` receives. An
+/// error is printed on one line, and the exit code is 1.
+pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> !
+where
+    F: FnOnce(CancellationToken) -> Fut,
+    Fut: Future<Output = Result<()>>,
+{
+    let _flush_at_end = FlushAtEnd;
+    let result = common.start_logs().and_then(|()| {
+        open_files::raise_limit(CONNECTIONS_MIN)?;
+        let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+        let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime")?;
+        let result = runtime.block_on(async {
+            let shutdown = CancellationToken::new();
+            cancel_on_signal(shutdown.clone())?;
+            // The first thread for blocking work must exist before the process serves. `upkeep_metrics` keeps it alive.
+            tokio::task::spawn_blocking(|| ()).await?;
+            tokio::spawn(upkeep_metrics());
+            set_slow_ms(common.slow_request_ms);
+            let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
+            let traces =
+                endpoint.map(|endpoint| Traces::start(tls::http_client(), endpoint, common.trace_ratio)).transpose()?;
+            let result = match run(shutdown.clone()).await {
+                // Whoever has asked this process to stop does not want it back.
+                Err(error) if error.is::<Replaced>() && shutdown.is_cancelled() => Ok(()),
+                result => result,
+            };
+            if let Some(traces) = traces {
+                traces.stop().await;
+            }
+            result
+        });
+        runtime.shutdown_timeout(BLOCKED_MAX);
+        result
+    });
+    if let Err(error) = &result
+        && error.is::<Replaced>()
+    {
+        tracing::warn!("{error}; restarting");
+        let failure = restart_now();
+        tracing::error!(%failure, "cannot restart");
+    }
+    end_process(if exit_code(result) == ExitCode::SUCCESS { 0 } else { 1 })
+}
+
+/// Prints the error, if there is one.
+pub fn exit_code(result: Result<()>) -> ExitCode {
+    output::finish(match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
+    })
+}
+
+/// Prints the error and exits immediately, from any thread.
+pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
+    print_error(error);
+    end_process(code)
+}
+
+/// Ends a server with `_exit`. The usual exit destroys the static objects of RocksDB, and a thread that still uses them
+/// would crash the process. Such threads remain after [`exit_now`], and after blocking work outlasts [`BLOCKED_MAX`].
+fn end_process(code: i32) -> ! {
+    LOGS.flush();
+    signal_hook::low_level::exit(code)
+}
+
+/// Starts the program again with the same arguments and process id, from any thread. Returns only if that fails.
+pub fn restart_now() -> std::io::Error {
+    LOGS.flush();
+    let mut arguments = std::env::args_os();
+    // Not `current_exe`, which names a deleted file after the program was upgraded.
+    Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
+}
+
+/// Aggregates the samples of histograms, which would otherwise fill the memory until the next `GET /metrics`.
+///
+/// This also keeps one thread for blocking work alive. Without any thread, tokio panics when the system refuses a new one.
+/// With one, the work waits for it.
+async fn upkeep_metrics() {
+    let mut ticks = super::clock::ticks(METRICS_UPKEEP_EVERY);
+    loop {
+        ticks.tick().await;
+        // Fails only if the upkeep panics. The next one may succeed.
+        let _ = tokio::task::spawn_blocking(|| metrics_handle().run_upkeep()).await;
+    }
+}
+
+/// Prints an error with its causes on one line of standard error.
+pub fn print_error(error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let line = format!("error: {}\n", text.trim().replace('\n', " "));
+    let is_queued = LOGS.push_last(&line);
+    if !is_queued {
+        // If this fails too, there is no other place to report it.
+        let _ = std::io::stderr().write_all(line.as_bytes());
+    }
+}
+
+fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the handler for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the handler for SIGINT")?;
+    // SIGHUP reloads files (see `reload`). The handler stays installed, so that SIGHUP never ends the process.
+    drop(signal(SignalKind::hangup()).context("cannot install the handler for SIGHUP")?);
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        tracing::info!("stopping");
+        shutdown.cancel();
+    });
+    Ok(())
+}

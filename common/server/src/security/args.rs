@@ -1,0 +1,168 @@
+//! The arguments for TLS and tokens, and the check for unprotected listeners.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use anyhow::{Result, bail};
+use bazaar_protocol::config::{AuthConfig, ClusterConfig, TlsConfig};
+use clap::{Args, Command, FromArgMatches};
+
+/// They override the configuration file. Paths are relative to the current folder. `{process}` in the path of a TLS file
+/// stands for the name of the process.
+#[derive(Debug, Clone, Default, Args)]
+pub struct SecurityArgs {
+    /// CA certificates that all processes trust. TLS also needs --tls-certificate and --tls-key.
+    #[arg(long, env = "BAZAAR_TLS_AUTHORITY", value_name = "FILE")]
+    pub tls_authority: Option<String>,
+    /// Certificate of this process.
+    #[arg(long, env = "BAZAAR_TLS_CERTIFICATE", value_name = "FILE")]
+    pub tls_certificate: Option<String>,
+    /// Private key of the certificate.
+    #[arg(long, env = "BAZAAR_TLS_KEY", value_name = "FILE")]
+    pub tls_key: Option<String>,
+    /// A different certificate for the public listener.
+    #[arg(long, env = "BAZAAR_TLS_PUBLIC_CERTIFICATE", value_name = "FILE", requires = "tls_public_key")]
+    pub tls_public_certificate: Option<String>,
+    /// Private key of the public listener's certificate.
+    #[arg(long, env = "BAZAAR_TLS_PUBLIC_KEY", value_name = "FILE", requires = "tls_public_certificate")]
+    pub tls_public_key: Option<String>,
+    /// File with the tokens of clients. Requests then need a token. Needs TLS.
+    #[arg(long, env = "BAZAAR_TOKENS", value_name = "FILE")]
+    pub tokens: Option<String>,
+    /// Allow unencrypted connections from other machines.
+    #[arg(long, env = "BAZAAR_INSECURE", value_parser = clap::builder::FalseyValueParser::new())]
+    pub insecure: bool,
+}
+
+impl SecurityArgs {
+    /// Reads the environment variables only, for programs with other flags.
+    pub fn from_environment() -> Result<Self> {
+        let command = Self::augment_args(Command::new("environment"));
+        Ok(Self::from_arg_matches(&command.try_get_matches_from(["environment"])?)?)
+    }
+
+    /// Overrides settings of the configuration and resolves its relative paths.
+    pub fn apply(&self, config: &mut ClusterConfig, beside_config: impl Fn(&str) -> PathBuf) -> Result<()> {
+        let resolve = |file: &mut String| *file = beside_config(file).to_string_lossy().into_owned();
+        config.tls.iter_mut().flat_map(TlsConfig::files_mut).for_each(resolve);
+        config.auth.iter_mut().map(|auth| &mut auth.tokens).for_each(resolve);
+        config.insecure |= self.insecure;
+        if let Some(tokens) = self.tokens.clone() {
+            let anonymous_reads = config.auth.as_ref().is_some_and(|auth| auth.anonymous_reads);
+            config.auth = Some(AuthConfig { tokens, anonymous_reads });
+        }
+        config.tls = self.override_tls(config.tls.take())?;
+        Ok(())
+    }
+
+    fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
+        let (authority, certificate, key, public) = match in_file {
+            Some(tls) => {
+                let public = tls.public_certificate.zip(tls.public_key);
+                (Some(tls.authority), Some(tls.certificate), Some(tls.key), public)
+            }
+            None => (None, None, None, None),
+        };
+        let override_file = |given: &Option<String>, in_file| given.clone().or(in_file);
+        let public = self.tls_public_certificate.clone().zip(self.tls_public_key.clone()).or(public);
+        let files = (
+            override_file(&self.tls_authority, authority),
+            override_file(&self.tls_certificate, certificate),
+            override_file(&self.tls_key, key),
+        );
+        let (public_certificate, public_key) = public.unzip();
+        match files {
+            (Some(authority), Some(certificate), Some(key)) => {
+                Ok(Some(TlsConfig { authority, certificate, key, public_certificate, public_key }))
+            }
+            (None, None, None) if public_certificate.is_none() => Ok(None),
+            _ => bail!(
+                "incomplete TLS settings; set --tls-authority, --tls-certificate and --tls-key, or the section [tls]"
+            ),
+        }
+    }
+}
+
+/// Fails if tokens are on without TLS. Only certificates tell the processes from strangers, so anyone could bypass the
+/// tokens on an internal listener.
+pub(crate) fn check_tokens(config: &ClusterConfig) -> Result<()> {
+    if config.auth.is_some() && config.tls.is_none() {
+        bail!(
+            "tokens need TLS, because without certificates anyone can trade through the internal listeners; enable \
+             [tls] in the configuration ('bazaar certs init' creates the files), or remove [auth] and --tokens"
+        );
+    }
+    Ok(())
+}
+
+/// Fails if other machines can reach the address without TLS, unless `--insecure` allows it.
+pub(crate) fn check_exposure(address: SocketAddr, what: &str, config: &ClusterConfig) -> Result<()> {
+    if address.ip().is_loopback() || config.tls.is_some() {
+        return Ok(());
+    }
+    if !config.insecure {
+        bail!(
+            "{what} cannot listen on {address} without TLS, because other machines can reach it; enable [tls] in the \
+             configuration ('bazaar certs init' creates the files), or allow unencrypted connections with --insecure"
+        );
+    }
+    tracing::warn!(%address, "{what} accepts unencrypted connections from other machines (--insecure)");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(more: &str) -> ClusterConfig {
+        let replica = "[[replica]]\nid = 1\nservice = \"h:1\"\npeers = \"h:2\"\nadmin = \"h:3\"\n";
+        ClusterConfig::parse(&format!("{more}\n{replica}")).unwrap()
+    }
+
+    fn applied(arguments: &SecurityArgs, more: &str) -> Result<ClusterConfig> {
+        let mut config = config(more);
+        arguments.apply(&mut config, |file| PathBuf::from("/etc/bazaar").join(file))?;
+        Ok(config)
+    }
+
+    const TLS: &str = "[tls]\nauthority = \"a.pem\"\ncertificate = \"/c.pem\"\nkey = \"{process}.key\"";
+
+    #[test]
+    fn paths_are_relative_to_the_configuration_and_arguments_override_it() {
+        let more = format!("{TLS}\n[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true");
+        let given = SecurityArgs { tls_key: Some("own.key".into()), ..SecurityArgs::default() };
+        let config = applied(&given, &more).unwrap();
+        let tls = config.tls.unwrap();
+        assert_eq!((tls.authority.as_str(), tls.certificate.as_str()), ("/etc/bazaar/a.pem", "/c.pem"));
+        assert_eq!((tls.key.as_str(), tls.public_certificate), ("own.key", None));
+        assert_eq!(config.auth.unwrap().tokens, "/etc/bazaar/tokens.toml");
+        let given = SecurityArgs { tokens: Some("t.toml".into()), ..SecurityArgs::default() };
+        let auth = applied(&given, &more).unwrap().auth.unwrap();
+        assert_eq!((auth.tokens.as_str(), auth.anonymous_reads), ("t.toml", true));
+    }
+
+    #[test]
+    fn arguments_can_enable_tls_but_must_be_complete() {
+        let file = |name: &str| Some(name.to_owned());
+        let half = SecurityArgs { tls_authority: file("a"), tls_key: file("k"), ..SecurityArgs::default() };
+        assert!(applied(&half, "").unwrap_err().to_string().contains("incomplete"));
+        let public =
+            SecurityArgs { tls_public_certificate: file("c"), tls_public_key: file("k"), ..SecurityArgs::default() };
+        assert!(applied(&public, "").unwrap_err().to_string().contains("incomplete"));
+        let complete = SecurityArgs { tls_certificate: file("c"), ..half };
+        assert_eq!(applied(&complete, "").unwrap().tls.unwrap().certificate, "c");
+        assert_eq!(applied(&SecurityArgs::default(), "").unwrap().tls, None);
+    }
+
+    #[test]
+    fn listeners_for_other_machines_need_tls_or_insecure() {
+        let [local, all] = ["127.0.0.1:80", "0.0.0.0:80"].map(|address| address.parse().unwrap());
+        check_exposure(local, "it", &config("")).unwrap();
+        let error = check_exposure(all, "the listener", &config("")).unwrap_err().to_string();
+        assert!(
+            error.starts_with("the listener cannot listen on 0.0.0.0:80 ") && error.contains("--insecure"),
+            "{error}"
+        );
+        check_exposure(all, "it", &config("insecure = true")).unwrap();
+        check_exposure(all, "it", &config(TLS)).unwrap();
+    }
+}

@@ -1,0 +1,240 @@
+//! Authentication and authorization with tokens. Without `[auth]` in the configuration, all requests are allowed.
+
+pub mod tokens;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use axum::http::{HeaderMap, header};
+use bazaar_protocol::{ApiError, ErrorKind, config::AuthConfig};
+use bazaar_shop::{AccountId, KeyScope, filter::AccountFilter};
+
+use self::tokens::{Permission, Token, Tokens};
+use crate::{
+    security::reload::{self, Reloaded},
+    telemetry::{
+        metrics::AUTH_REFUSALS,
+        warnings::{self, Topic},
+    },
+};
+
+const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: Bearer TOKEN')";
+
+/// Who has sent a request. Cheap to clone.
+#[derive(Debug, Clone)]
+pub enum Sender {
+    /// Tokens are off, so everyone may do everything but manage stocks, which needs the catalog's port then.
+    Unrestricted,
+    /// Tokens are on, but the request has needed none.
+    Anonymous,
+    Token(Arc<Token>),
+}
+
+impl Sender {
+    /// The sender of a request that has passed [`Auth::admit`].
+    ///
+    /// # Errors
+    /// `forbidden` if no check has run. That is a mistake in the routes, and must not open them to everybody.
+    pub fn of(extensions: &axum::http::Extensions) -> Result<Self, ApiError> {
+        let unchecked =
+            || ApiError::new(ErrorKind::Forbidden, "this route lacks its check of the sender; report this bug");
+        extensions.get().cloned().ok_or_else(unchecked)
+    }
+
+    /// The name of the token, which is the scope of the sender's idempotency keys.
+    pub fn scope(&self) -> Option<&KeyScope> {
+        if let Self::Token(token) = self { Some(&token.name) } else { None }
+    }
+
+    /// The account to which the token is bound.
+    pub fn account(&self) -> Option<&AccountId> {
+        if let Self::Token(token) = self { token.account.as_ref() } else { None }
+    }
+
+    pub fn permits(&self, wanted: Permission) -> bool {
+        match self {
+            Self::Unrestricted => wanted != Permission::Manage,
+            Self::Anonymous => wanted == Permission::Read,
+            Self::Token(token) => token.permits(wanted),
+        }
+    }
+
+    /// # Errors
+    /// `forbidden` unless the sender has the scope `manage`. `what` is what needs it.
+    pub fn require_manager(&self, what: &str) -> Result<(), ApiError> {
+        if self.permits(Permission::Manage) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorKind::Forbidden, format!("{what} needs a token with the scope 'manage'")))
+    }
+
+    /// Whether the sender may see the data of all accounts.
+    pub fn sees_all(&self) -> bool {
+        !matches!(self, Self::Anonymous) && self.account().is_none()
+    }
+
+    /// Whether the sender may see an order or a basket of this account. Anonymous senders see only those without one.
+    /// Otherwise the holder of a bound token could read other accounts by leaving the token out.
+    pub fn sees(&self, account: Option<&AccountId>) -> bool {
+        self.sees_all() || self.account() == account
+    }
+
+    /// What a list may contain, if the request has `named` this account.
+    ///
+    /// # Errors
+    /// As [`Self::choose_account`].
+    pub fn account_filter(&self, named: Option<AccountId>) -> Result<AccountFilter, ApiError> {
+        Ok(match self.choose_account(named)? {
+            Some(account) => AccountFilter::Account(account),
+            None if self.sees_all() => AccountFilter::Any,
+            None => AccountFilter::NoAccount,
+        })
+    }
+
+    /// Like [`Self::choose_account`], in place. Returns whether the token has supplied the account.
+    pub fn imply_account(&self, account: &mut Option<AccountId>) -> Result<bool, ApiError> {
+        let was_missing = account.is_none();
+        *account = self.choose_account(account.take())?;
+        Ok(was_missing && account.is_some())
+    }
+
+    /// The account of a request: the one that it names, or else the one to which its token is bound.
+    ///
+    /// # Errors
+    /// `forbidden` if the token is bound to another account; `unauthenticated` if an anonymous request names one.
+    pub fn choose_account(&self, named: Option<AccountId>) -> Result<Option<AccountId>, ApiError> {
+        match (named, self.account()) {
+            (None, own) => Ok(own.cloned()),
+            (named, _) if self.sees(named.as_ref()) => Ok(named),
+            (Some(named), Some(own)) => {
+                let message = format!("the token is bound to account '{own}'; use another token for account '{named}'");
+                Err(ApiError::new(ErrorKind::Forbidden, message))
+            }
+            (Some(_), None) => Err(ApiError::new(ErrorKind::Unauthenticated, MISSING_TOKEN)),
+        }
+    }
+}
+
+/// The tokens of a process. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Auth(Option<Arc<TokensFile>>);
+
+/// Reloaded when the file changes.
+#[derive(Debug)]
+struct TokensFile {
+    file: String,
+    anonymous_reads: bool,
+    tokens: Reloaded<String, Arc<Tokens>>,
+}
+
+impl Auth {
+    /// Loads the tokens and reloads them when their file changes, until the result is dropped.
+    ///
+    /// A start accepts every file that a reload accepts. Otherwise an edit that seemed to work would keep the process down
+    /// after its next restart.
+    pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
+        let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
+        let content = read(file)?;
+        let tokens = parse(file, &content);
+        warnings::set(Topic::Token, file, tokens.expiry_warning());
+        let tokens = Reloaded::new(content, tokens);
+        let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
+        reload::keep_fresh(&file, TokensFile::reload).context("cannot install the handler for SIGHUP")?;
+        Ok(Self(Some(file)))
+    }
+
+    /// Reloads a changed file now, without its invalid entries. If it cannot be read, the previous tokens stay.
+    pub fn reload(&self) {
+        if let Some(file) = &self.0 {
+            file.reload();
+        }
+    }
+
+    /// Whether requests need a token.
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// A later check of a long-running read: the sender's token can expire, be removed, or be bound to another account.
+    pub fn still_permits(&self, headers: &HeaderMap, sender: Sender) -> impl Fn() -> bool + Send + Sync + use<> {
+        let mut copy = HeaderMap::new();
+        for value in headers.get_all(header::AUTHORIZATION) {
+            copy.append(header::AUTHORIZATION, value.clone());
+        }
+        let auth = self.clone();
+        move || auth.check(&copy, Permission::Read).is_ok_and(|now| now.account() == sender.account())
+    }
+
+    /// Like [`Self::check`], for a request that has just arrived: counts a rejection. `wanted` is `None` for open routes.
+    pub fn admit(&self, headers: &HeaderMap, wanted: Option<Permission>) -> Result<Sender, ApiError> {
+        let Some(wanted) = wanted else {
+            return Ok(if self.is_on() { Sender::Anonymous } else { Sender::Unrestricted });
+        };
+        let checked = self.check(headers, wanted);
+        checked.inspect_err(|error| AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1))
+    }
+
+    /// Checks the token of a request.
+    ///
+    /// # Errors
+    /// `unauthenticated` if the token is missing, unknown or expired; `forbidden` if it lacks the permission.
+    pub fn check(&self, headers: &HeaderMap, wanted: Permission) -> Result<Sender, ApiError> {
+        let Some(file) = &self.0 else { return Ok(Sender::Unrestricted) };
+        let mut values = headers.get_all(header::AUTHORIZATION).iter();
+        let token = match (values.next(), values.next()) {
+            (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(Sender::Anonymous),
+            (Some(header), None) => bearer(header.as_bytes()),
+            // With two headers, a proxy could have checked another one than we do.
+            _ => None,
+        };
+        let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);
+        let token = token.ok_or_else(|| unauthenticated(MISSING_TOKEN))?;
+        let tokens = file.tokens.current();
+        let found = tokens.find(token).ok_or_else(|| unauthenticated("the token is invalid or has expired"))?;
+        if !found.permits(wanted) {
+            let message = format!("the token '{}' lacks the scope '{wanted}'", found.name);
+            return Err(ApiError::new(ErrorKind::Forbidden, message));
+        }
+        Ok(Sender::Token(Arc::clone(found)))
+    }
+}
+
+/// Parses `Bearer TOKEN` (RFC 6750, section 2.1). The scheme is case-insensitive (RFC 9110, section 11.1).
+fn bearer(header: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = header.split_at_checked("bearer ".len())?;
+    if scheme.eq_ignore_ascii_case(b"bearer ") { Some(token.trim_ascii()) } else { None }
+}
+
+fn read(file: &str) -> Result<String> {
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read the tokens file {file}"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn parse(file: &str, content: &str) -> Arc<Tokens> {
+    let (tokens, mistakes) = Tokens::parse_entries(content);
+    reload::warn_of_skipped(file, &mistakes);
+    Arc::new(tokens)
+}
+
+/// Fails at any mistake in the file, for `bazaar config check`. Servers skip the faulty entries instead.
+pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
+    Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
+}
+
+impl TokensFile {
+    fn reload(&self) {
+        let file = self.file.as_str();
+        self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));
+        warnings::set(Topic::Token, file, self.tokens.current().expiry_warning());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_whose_sender_nobody_has_checked_is_refused() {
+        assert_eq!(Sender::of(&axum::http::Extensions::new()).unwrap_err().kind, ErrorKind::Forbidden);
+    }
+}

@@ -1,0 +1,267 @@
+//! The file with the tokens. It contains only their hashes, so nobody who reads it can use them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    str::FromStr,
+    sync::Arc,
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bazaar_protocol::config::parse_toml;
+use bazaar_shop::{AccountId, KeyScope};
+use serde::{Deserialize, Serialize};
+use time::{Date, Duration, OffsetDateTime};
+use toml::value::Datetime;
+use utoipa::ToSchema;
+
+/// Bounds the file, which each process reads again every few seconds.
+const TOKENS_MAX: usize = 1_000;
+const EXPIRY_WARNING: Duration = Duration::days(14);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Permission {
+    /// Includes [`Self::Read`].
+    Trade,
+    Read,
+    /// Change stocks and members, transfer the leadership, and end others' holds or return their orders. Includes
+    /// [`Self::Read`].
+    Admin,
+    /// Change stocks through a frontend, and with [`Self::Trade`], set the prices of trades. Includes [`Self::Read`].
+    Manage,
+}
+
+impl Permission {
+    pub const ALL: [Self; 4] = [Self::Read, Self::Trade, Self::Admin, Self::Manage];
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Trade => "trade",
+            Self::Read => "read",
+            Self::Admin => "admin",
+            Self::Manage => "manage",
+        })
+    }
+}
+
+impl FromStr for Permission {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::ALL
+            .into_iter()
+            .find(|one| one.to_string() == text)
+            .ok_or_else(|| "expected trade, read, manage or admin".into())
+    }
+}
+
+/// BLAKE3 of the token, in hexadecimal.
+pub fn hash(token: &str) -> String {
+    blake3::hash(token.as_bytes()).to_hex().to_string()
+}
+
+/// An entry of the file: one secret of a client. Entries with the same name are the same client.
+#[derive(Debug)]
+pub struct Token {
+    pub(super) name: KeyScope,
+    /// The only account that the token sees and trades as.
+    pub(super) account: Option<AccountId>,
+    hash: blake3::Hash,
+    scopes: Vec<Permission>,
+    /// The first day on which the token is invalid.
+    expires: Option<Date>,
+}
+
+impl Token {
+    pub(super) fn permits(&self, wanted: Permission) -> bool {
+        // Every token has a scope, and each includes reading.
+        wanted == Permission::Read || self.scopes.contains(&wanted)
+    }
+
+    fn is_valid(&self) -> bool {
+        self.expires.is_none_or(|day| today() < day)
+    }
+}
+
+/// At most 1,000 tokens, by their hashes.
+#[derive(Debug)]
+pub struct Tokens(HashMap<blake3::Hash, Arc<Token>>);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default, rename = "token")]
+    tokens: Vec<TokenEntry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TokenEntry {
+    name: String,
+    hash: String,
+    scopes: Vec<Permission>,
+    account: Option<AccountId>,
+    expires: Option<Datetime>,
+}
+
+impl Tokens {
+    /// Fails at any mistake. For commands that check a file before it is used.
+    pub fn parse(text: &str) -> Result<Self> {
+        let File { tokens } = parse_toml(text)?;
+        ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
+        let tokens: Vec<Token> = tokens.into_iter().map(token).collect::<Result<_>>()?;
+        let mut accounts = Accounts::new();
+        tokens.iter().try_for_each(|token| check_account(&mut accounts, token))?;
+        Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
+    }
+
+    /// Parses each entry on its own. Returns the valid ones, and the mistakes in the others.
+    pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {
+        if let Ok(tokens) = Self::parse(text) {
+            return (tokens, Vec::new());
+        }
+        let mut entries = vec![(1, String::new())];
+        for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+            if line.trim_start().starts_with('[') {
+                entries.push((number, String::new()));
+            }
+            entries.last_mut().expect("there is a first one").1 += line;
+        }
+        // A stray header must not cut `account` or `expires` off an entry, which would then be valid with more rights.
+        entries.dedup_by(|(_, later), (_, first)| {
+            let is_stray =
+                !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
+            if is_stray {
+                first.push_str(later);
+            }
+            is_stray
+        });
+        let mut tokens = HashMap::new();
+        let mut mistakes = Vec::new();
+        let mut accounts = Accounts::new();
+        for (line, entry) in entries {
+            let fits =
+                |valid: Self| valid.0.values().try_for_each(|it| check_account(&mut accounts, it)).map(|()| valid);
+            match Self::parse(&entry).and_then(fits) {
+                Ok(_) if tokens.len() >= TOKENS_MAX => mistakes.push(anyhow!("more than {TOKENS_MAX} tokens")),
+                Ok(Self(valid)) => tokens.extend(valid),
+                Err(error) => mistakes.push(error.context(format!("in the entry that begins at line {line}"))),
+            }
+        }
+        (Self(tokens), mistakes)
+    }
+
+    /// Names the clients whose last valid token expires soon. Bound tokens are left out: customers come and go.
+    pub(super) fn expiry_warning(&self) -> Option<String> {
+        if !self.0.values().any(|token| token.is_valid()) {
+            return Some("no token is valid, so nobody can trade; add one to the tokens file".into());
+        }
+        let mut ends = BTreeMap::new();
+        for token in self.0.values().filter(|token| token.is_valid() && token.account.is_none()) {
+            let end = ends.entry(token.name.as_str()).or_insert(Date::MIN);
+            *end = token.expires.unwrap_or(Date::MAX).max(*end);
+        }
+        ends.retain(|_, end| *end - today() <= EXPIRY_WARNING);
+        let (name, end) = ends.iter().min_by_key(|(_, end)| **end)?;
+        let others = if ends.len() > 1 { format!(", and {} more soon after", ends.len() - 1) } else { String::new() };
+        Some(format!("the token {name} expires on {end}{others}; add a new one with the same name"))
+    }
+
+    /// Finds a valid token by its text.
+    pub(super) fn find(&self, text: &[u8]) -> Option<&Arc<Token>> {
+        // The duration depends only on the hash, so it does not tell an attacker how close a guess is to a token.
+        // `blake3::Hash` also compares in constant time.
+        self.0.get(&blake3::hash(text)).filter(|token| token.is_valid())
+    }
+}
+
+/// The account of each name.
+type Accounts = HashMap<String, Option<AccountId>>;
+
+/// Tokens with one name share their keys. With two accounts, the trade of one would be taken for a retry of the other.
+fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -> Result<()> {
+    let first = accounts.entry(name.to_string()).or_insert_with(|| account.clone());
+    ensure!(first == account, "token {name}: an earlier token with this name has another account; choose another name");
+    Ok(())
+}
+
+fn token(entry: TokenEntry) -> Result<Token> {
+    let name = KeyScope::new(&entry.name)?;
+    ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read, manage and admin");
+    ensure!(
+        entry.account.is_none()
+            || !entry.scopes.iter().any(|scope| matches!(scope, Permission::Admin | Permission::Manage)),
+        "token {name}: the scopes admin and manage act for all accounts; remove the scope or the account"
+    );
+    let hash = blake3::Hash::from_hex(&entry.hash)
+        .with_context(|| format!("token {name}: hash: expected the output of 'bazaar tokens new'"))?;
+    let expires =
+        entry.expires.map(|date| date_of(&date).with_context(|| format!("token {name}: expires"))).transpose()?;
+    Ok(Token { name, account: entry.account, hash, scopes: entry.scopes, expires })
+}
+
+fn today() -> Date {
+    OffsetDateTime::now_utc().date()
+}
+
+fn date_of(given: &Datetime) -> Result<Date> {
+    match given {
+        Datetime { date: Some(date), time: None, offset: None } => {
+            Ok(Date::from_calendar_date(date.year.into(), date.month.try_into()?, date.day)?)
+        }
+        _ => bail!("expected a date such as 2030-01-31, got {given}"),
+    }
+}
+
+/// The date in so many days, in the format of `expires`.
+pub fn date_in(days: u32) -> String {
+    today().saturating_add(Duration::days(days.into())).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(name: &str, secret: &str, rest: &str) -> String {
+        format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"trade\"]\n{rest}\n", hash(secret))
+    }
+
+    #[test]
+    fn a_mistake_costs_only_its_own_entry() {
+        let good = [entry("shop", "old", ""), entry("shop", "new", "")];
+        let mistakes = [
+            entry("a", "x", "scope = 1"),
+            entry("a", "x", "\"unclosed"),
+            entry("a b", "x", ""),
+            entry("a", "x", "[[token]]\naccount = 'b'\n"),
+            "[[tokn]]\nname = 'a'\n".into(),
+        ];
+        for mistake in mistakes {
+            let text = format!("{}{mistake}{}", good[0], good[1]);
+            let (tokens, mistakes) = Tokens::parse_entries(&text);
+            let found = ["old", "new", "x"].map(|secret| tokens.find(secret.as_bytes()).is_some());
+            assert_eq!((found, mistakes.len()), ([true, true, false], 1), "{text}");
+            assert!(Tokens::parse(&text).is_err());
+        }
+    }
+
+    #[test]
+    fn only_the_last_token_of_a_client_warns_of_its_end() {
+        let ending = |secret, days| entry("shop", secret, &format!("expires = {}", date_in(days)));
+        let warning = |text: String| Tokens::parse(&text).unwrap().expiry_warning();
+        assert!(warning(ending("old", 3)).is_some_and(|text| text.contains("shop")));
+        assert_eq!(warning(ending("old", 3) + &ending("new", 90)), None);
+    }
+
+    #[test]
+    fn tokens_expire_on_a_date_without_a_time() {
+        let parsed = |text: &str| date_of(&text.parse().unwrap());
+        for days in [0, 1, 30, 365, 3_650] {
+            assert_eq!(parsed(&date_in(days)).unwrap(), today() + Duration::days(days.into()));
+        }
+        assert!(parsed("2030-01-01T00:00:00Z").is_err());
+    }
+}

@@ -1,0 +1,169 @@
+//! Refuses the requests that a browser sends on behalf of another website.
+//!
+//! A page from anywhere can make its visitor's browser talk to 127.0.0.1, or to the visitor's network. It has two ways:
+//!
+//! - **Cross-site request forgery.** The page sends a `POST` to our address. It cannot read the response, but the trade
+//!   happens. Browsers add the header `Origin` to every `POST`, so we compare that with `Host`.
+//! - **DNS rebinding.** The page makes its own name resolve to our address. The browser then takes us for that site, and
+//!   lets the page read everything. But `Host` has the page's name, so we accept only names that a stranger cannot own.
+//!   With TLS, the browser makes that check itself, against our certificate.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    extract::Request,
+    http::{HeaderMap, HeaderName, Method, header},
+};
+use bazaar_protocol::config::ClusterConfig;
+
+/// The names of a cluster, as its configuration has them.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterNames {
+    hosts: Arc<[String]>,
+    has_public_name: bool,
+}
+
+impl ClusterNames {
+    pub fn of(config: &ClusterConfig) -> Self {
+        let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
+        let hosts = replicas.chain([&config.catalog.service]).map(|address| address.host().to_owned());
+        let public_name = config.frontend.public_name.clone();
+        Self { has_public_name: public_name.is_some(), hosts: hosts.chain(public_name).collect() }
+    }
+
+    /// What a listener without TLS accepts. If other machines can reach it, only the operator knows its names.
+    pub(crate) fn allowed_at(&self, address: IpAddr) -> AllowedHosts {
+        if address.is_loopback() || self.has_public_name {
+            AllowedHosts::LocalOr(Arc::clone(&self.hosts))
+        } else {
+            AllowedHosts::Any
+        }
+    }
+}
+
+/// The values of `Host` that a listener accepts.
+#[derive(Debug, Clone)]
+pub(crate) enum AllowedHosts {
+    Any,
+    /// These names, IP addresses, and names without a dot, which nobody can register.
+    LocalOr(Arc<[String]>),
+}
+
+impl AllowedHosts {
+    fn contains(&self, host: &str) -> bool {
+        let Self::LocalOr(known) = self else { return true };
+        let name = name_in(host);
+        !name.contains('.') || name.parse::<IpAddr>().is_ok() || known.iter().any(|it| it.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Returns the reason if the request comes from another website. Only a public listener has pages of its own.
+pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) -> Result<(), &'static str> {
+    let headers = request.headers();
+    // A browser always sends this header.
+    if headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| hosts.contains(host))) {
+        return Err("unknown host name; use localhost or an IP address, or set frontend.public_name to this name");
+    }
+    // An image in a foreign page is a `GET` without `Origin`, and could start a backup. A visitor may follow a link.
+    let is = |name, value| headers.get(name).is_some_and(|found| found == value);
+    if !is_public && is("sec-fetch-site", "cross-site") && !is("sec-fetch-dest", "document") {
+        return Err("other websites cannot use this listener");
+    }
+    if request.method() != Method::POST || !headers.contains_key(header::ORIGIN) {
+        return Ok(());
+    }
+    if !is_public {
+        return Err("web pages cannot use this listener; send the request without the header Origin");
+    }
+    if !is_same_origin(headers) {
+        return Err(
+            "the Origin header names another website; omit it, or send the request from a page of this frontend",
+        );
+    }
+    Ok(())
+}
+
+/// Whether `Origin` names the host of the request. Its scheme can differ from ours if a proxy terminates TLS.
+pub fn is_same_origin(headers: &HeaderMap) -> bool {
+    let origin = header_text(headers, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
+    let Some(((scheme, origin), host)) = origin.zip(header_text(headers, &header::HOST)) else { return false };
+    let default_port = match scheme {
+        "http" => ":80",
+        "https" => ":443",
+        _ => return false,
+    };
+    // A proxy may add the default port to `Host`, which browsers leave out.
+    origin.trim_end_matches(default_port).eq_ignore_ascii_case(host.trim_end_matches(default_port))
+}
+
+/// Whether the header `Host` has `localhost` or a loopback address.
+pub fn is_for_loopback(headers: &HeaderMap) -> bool {
+    let name = name_in(header_text(headers, &header::HOST).unwrap_or_default());
+    name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// A value of `Host` without its port and brackets.
+fn name_in(host: &str) -> &str {
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    name.trim_start_matches('[').trim_end_matches(']')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hosts(settings: &str, listener: &str) -> AllowedHosts {
+        let replica = "[[replica]]\nid = 1\nservice = 'a.example:1'\npeers = 'a.example:2'\nadmin = 'a.example:3'";
+        let config = ClusterConfig::parse(&format!("{settings}\n{replica}")).unwrap();
+        ClusterNames::of(&config).allowed_at(listener.parse().unwrap())
+    }
+
+    #[test]
+    fn a_listener_accepts_only_names_that_a_stranger_cannot_own() {
+        let named = "[frontend]\npublic_name = 'shop.example'";
+        for allowed in [hosts(named, "127.0.0.1"), hosts(named, "0.0.0.0")] {
+            for host in
+                ["127.0.0.1:8080", "192.168.1.7", "[::1]:80", "localhost:1", "order-1", "A.example", "shop.example"]
+            {
+                assert!(allowed.contains(host), "{host}");
+            }
+            for host in ["evil.example:8080", "shop.example.evil.example", "127.0.0.1.evil.example", "evil.example."] {
+                assert!(!allowed.contains(host), "{host}");
+            }
+        }
+        assert!(!hosts("", "127.0.0.1").contains("evil.example"));
+        assert!(hosts("", "0.0.0.0").contains("any.example"));
+    }
+
+    #[test]
+    fn a_foreign_page_can_link_to_an_internal_listener_but_not_embed_it() {
+        for (destination, is_allowed) in [("document", true), ("image", false), ("iframe", false), ("empty", false)] {
+            let request =
+                Request::get("/").header("sec-fetch-site", "cross-site").header("sec-fetch-dest", destination);
+            assert_eq!(check(&request.body(().into()).unwrap(), &AllowedHosts::Any, false).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn only_a_public_listener_takes_a_post_from_a_page_and_only_from_its_own() {
+        for (host, origin, is_own) in [
+            ("127.0.0.1:8080", "http://127.0.0.1:8080", true),
+            ("shop.example:443", "https://shop.example", true),
+            ("[::1]:8080", "http://[::1]:8080", true),
+            ("127.0.0.1:8080", "http://127.0.0.1:9090", false),
+            ("127.0.0.1:8080", "https://evil.example", false),
+            ("127.0.0.1:8080", "null", false),
+        ] {
+            let request = Request::post("/").header("host", host).header("origin", origin).body(().into()).unwrap();
+            assert_eq!(check(&request, &AllowedHosts::Any, true).is_ok(), is_own, "{host} {origin}");
+            assert!(check(&request, &AllowedHosts::Any, false).is_err());
+        }
+    }
+}

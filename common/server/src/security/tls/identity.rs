@@ -1,0 +1,75 @@
+//! The identity of a process in its certificate.
+
+use std::{fmt, str::FromStr};
+
+use bazaar_protocol::ReplicaId;
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use webpki::EndEntityCert;
+
+/// Certificates name processes in this domain. The names need no DNS entries.
+const DOMAIN: &str = ".bazaar.internal";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Identity {
+    /// All frontends have the same identity.
+    Frontend,
+    Catalog,
+    Replica(ReplicaId),
+    /// The client `bazaar`.
+    Operator,
+    /// A program that collects metrics, such as Prometheus.
+    Monitor,
+}
+
+/// The process at the other end of a connection. Requests on internal listeners with TLS have it in their extensions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Peer(pub Identity);
+
+impl Identity {
+    /// The name in the certificate, such as `replica-2.bazaar.internal`.
+    pub fn dns_name(self) -> String {
+        format!("{self}{DOMAIN}")
+    }
+
+    /// `None` if the certificate names no process, or more than one.
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let parsed = EndEntityCert::try_from(certificate).ok()?;
+        let mut named = parsed.valid_dns_names().filter_map(|name| name.strip_suffix(DOMAIN)?.parse().ok());
+        match (named.next(), named.next()) {
+            (Some(identity), None) => Some(identity),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Frontend => f.write_str("frontend"),
+            Self::Catalog => f.write_str("catalog"),
+            Self::Replica(id) => write!(f, "replica-{id}"),
+            Self::Operator => f.write_str("operator"),
+            Self::Monitor => f.write_str("monitor"),
+        }
+    }
+}
+
+impl FromStr for Identity {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || "expected frontend, catalog, operator, monitor, or a replica such as replica-1".to_owned();
+        match text {
+            "frontend" => Ok(Self::Frontend),
+            "catalog" => Ok(Self::Catalog),
+            "operator" => Ok(Self::Operator),
+            "monitor" => Ok(Self::Monitor),
+            _ => {
+                let id: ReplicaId = text.strip_prefix("replica-").and_then(|id| id.parse().ok()).ok_or_else(wrong)?;
+                // Each replica has only one name: replica-01 and replica-+1 are invalid.
+                Some(Self::Replica(id)).filter(|parsed| parsed.to_string() == text).ok_or_else(wrong)
+            }
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Declares metrics in tables: each crate lists the name, type, labels and description of its metrics once. The output of
+//! `GET /metrics` and `docs/reference/metrics.md` are generated from these tables.
+
+use std::sync::OnceLock;
+
+use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+
+use crate::telemetry::process;
+
+static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricKind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+impl MetricKind {
+    /// The type in the format of Prometheus.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        }
+    }
+}
+
+/// A row in a table of metrics.
+#[derive(Debug)]
+pub struct Metric {
+    pub name: &'static str,
+    pub kind: MetricKind,
+    /// The names of the labels.
+    pub labels: &'static [&'static str],
+    pub help: &'static str,
+    /// A static key caches the hash of the name.
+    key: Key,
+    /// The counter or the histogram without labels. Finding it takes longer than recording a value.
+    counter: OnceLock<Counter>,
+    histogram: OnceLock<Histogram>,
+}
+
+impl Metric {
+    const fn new(kind: MetricKind, name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self {
+            name,
+            kind,
+            labels,
+            help,
+            key: Key::from_static_name(name),
+            counter: OnceLock::new(),
+            histogram: OnceLock::new(),
+        }
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn counter_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Counter, name, labels, help)
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn gauge_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Gauge, name, labels, help)
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn histogram_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Histogram, name, labels, help)
+    }
+
+    /// The unit, taken from the end of the name.
+    pub fn unit(&self) -> Option<&'static str> {
+        let stem = self.name.strip_suffix("_total").unwrap_or(self.name);
+        ["seconds", "bytes"].into_iter().find(|unit| stem.rsplit('_').next() == Some(*unit))
+    }
+
+    pub fn counter(&self) -> Counter {
+        let register = || {
+            // Without the recorder, the counts would be lost forever.
+            metrics_handle();
+            self.counter_of(&[])
+        };
+        self.counter.get_or_init(register).clone()
+    }
+
+    /// The counter for these label values.
+    pub fn counter_of(&self, values: &[&str]) -> Counter {
+        self.require(MetricKind::Counter, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_counter(key, &METADATA)))
+    }
+
+    pub fn gauge(&self) -> Gauge {
+        self.gauge_of(&[])
+    }
+
+    /// The gauge for these label values.
+    pub fn gauge_of(&self, values: &[&str]) -> Gauge {
+        self.require(MetricKind::Gauge, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_gauge(key, &METADATA)))
+    }
+
+    pub fn histogram(&self) -> &Histogram {
+        self.histogram.get_or_init(|| {
+            // Without the recorder, the values would be lost forever.
+            metrics_handle();
+            self.histogram_of(&[])
+        })
+    }
+
+    /// The histogram for these label values.
+    pub fn histogram_of(&self, values: &[&str]) -> Histogram {
+        self.require(MetricKind::Histogram, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_histogram(key, &METADATA)))
+    }
+
+    fn require(&self, kind: MetricKind, values: &[&str]) {
+        assert_eq!((self.kind, self.labels.len()), (kind, values.len()), "{} must be used as declared", self.name);
+    }
+
+    fn with_key<T>(&self, values: &[&str], register: impl FnOnce(&Key) -> T) -> T {
+        if values.is_empty() {
+            return register(&self.key);
+        }
+        let labels = self.labels.iter().zip(values).map(|(label, value)| Label::new(*label, (*value).to_owned()));
+        register(&Key::from_parts(self.name, labels.collect::<Vec<_>>()))
+    }
+
+    fn describe(&self) {
+        let name = KeyName::from_const_str(self.name);
+        let unit = self.unit().and_then(Unit::from_string);
+        with_recorder(|recorder| match self.kind {
+            MetricKind::Counter => recorder.describe_counter(name, unit, self.help.into()),
+            MetricKind::Gauge => recorder.describe_gauge(name, unit, self.help.into()),
+            MetricKind::Histogram => recorder.describe_histogram(name, unit, self.help.into()),
+        });
+    }
+
+    /// Creates the metric with the value 0. A rate over a counter that appears with its first event would miss that event.
+    fn create(&self) {
+        match self.kind {
+            MetricKind::Counter => drop(self.counter()),
+            MetricKind::Gauge => drop(self.gauge()),
+            MetricKind::Histogram => _ = self.histogram(),
+        }
+    }
+}
+
+/// The Prometheus registry of the process. The first call installs it.
+pub fn metrics_handle() -> &'static PrometheusHandle {
+    static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
+    HANDLE.get_or_init(|| {
+        process::record_start();
+        let seconds =
+            [0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+        let counts = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 8_192.0];
+        PrometheusBuilder::new()
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &seconds)
+            .and_then(|builder| builder.set_buckets(&counts))
+            .expect("the list of buckets is not empty")
+            .install_recorder()
+            .expect("no other recorder is installed")
+    })
+}
+
+/// Registers the metrics of a process. Counts before the first call are lost.
+pub fn begin(tables: &[&[&'static Metric]]) {
+    metrics_handle();
+    for metric in tables.iter().copied().chain([SERVICE]).flatten() {
+        metric.describe();
+        if metric.labels.is_empty() {
+            metric.create();
+        }
+    }
+    BUILD_INFO.gauge_of(&[env!("CARGO_PKG_VERSION")]).set(1.0);
+    super::warnings::begin();
+}
+
+/// Declares a static [`Metric`] for each row, and a table of all rows.
+///
+/// ```
+/// crate::metric_table! {
+///     /// The metrics of the shop.
+///     METRICS {
+///         SALES: counter_named "shop_sales_total" ["kind"] "Items sold, by kind.";
+///         QUEUE: gauge_named "shop_queue" "People in the queue.";
+///     }
+/// }
+/// assert_eq!(METRICS.len(), 2);
+/// assert_eq!(SALES.labels, ["kind"]);
+/// assert!(QUEUE.labels.is_empty());
+/// ```
+#[macro_export]
+macro_rules! metric_table {
+    ($(#[$about:meta])* $table:ident {
+        $($row:ident: $kind:ident $name:literal $([$($label:literal),+])? $help:literal;)*
+    }) => {
+        $(
+            #[doc = $help]
+            pub static $row: $crate::telemetry::metrics::Metric = $crate::telemetry::metrics::Metric::$kind($name, &[$($($label),+)?], $help);
+        )*
+        $(#[$about])*
+        pub static $table: &[&$crate::telemetry::metrics::Metric] = &[$(&$row),*];
+    };
+}
+
+metric_table! {
+    /// The metrics of all processes.
+    SERVICE {
+        BUILD_INFO: gauge_named "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
+        CONNECTIONS: gauge_named "bazaar_http_connections" "Open HTTP connections on all listeners.";
+        REFUSED_CONNECTIONS: counter_named "bazaar_http_refused_connections_total"
+            "Connections rejected or closed because their address has its share of a listener.";
+        AUTH_REFUSALS: counter_named "bazaar_auth_refusals_total" ["kind"]
+            "Requests rejected by the token check (unauthenticated, forbidden).";
+        CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
+            "When the certificate expires, in seconds since 1970.";
+        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "What will run out or was not loaded: disk, certificate, token, file, clock, stocks, holds. `bazaar status` has the text.";
+        SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
+            "Log lines about slow and failed requests that were suppressed by the limit per second.";
+        DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"
+            "Log lines lost because writing to standard error failed or was too slow.";
+        TRACE_EXPORT_FAILURES: counter_named "bazaar_trace_export_failures_total"
+            "Batches of spans that could not be sent to the OpenTelemetry collector.";
+    }
+}
+
+metric_table! {
+    /// The metrics that [`crate::telemetry::process`] reads from the system.
+    PROCESS {
+        CPU_SECONDS: counter_named "process_cpu_seconds_total" "CPU time used in user and system mode.";
+        RESIDENT_MEMORY: gauge_named "process_resident_memory_bytes" "Resident memory.";
+        OPEN_FDS: gauge_named "process_open_fds" "Open files and sockets.";
+        MAX_FDS: gauge_named "process_max_fds" "Limit of open files and sockets.";
+        THREADS: gauge_named "process_threads" "Number of threads.";
+        START_TIME: gauge_named "process_start_time_seconds" "Start time of the process, in seconds since 1970.";
+    }
+}
+
+metric_table! {
+    /// The metrics of processes with a data directory.
+    DATA {
+        DATA_FREE: gauge_named "bazaar_data_free_bytes" "Free space on the disk with the data directory.";
+        DATA_SIZE: gauge_named "bazaar_data_size_bytes" "Size of the disk with the data directory.";
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DATA, MetricKind, PROCESS, SERVICE};
+
+    #[test]
+    fn the_name_ends_with_the_unit() {
+        let unit = |name: &str| PROCESS.iter().find(|metric| metric.name == name).unwrap().unit();
+        assert_eq!(unit("process_cpu_seconds_total"), Some("seconds"));
+        assert_eq!(unit("process_resident_memory_bytes"), Some("bytes"));
+        assert_eq!(unit("process_open_fds"), None);
+    }
+
+    #[test]
+    #[should_panic(expected = "must be used as declared")]
+    fn a_counter_cannot_be_used_as_a_gauge() {
+        let counter = SERVICE.iter().find(|metric| metric.kind == MetricKind::Counter).unwrap();
+        drop(counter.gauge());
+    }
+
+    #[test]
+    fn names_are_unique() {
+        let mut names: Vec<&str> = [SERVICE, PROCESS, DATA].into_iter().flatten().map(|metric| metric.name).collect();
+        let count = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), count);
+    }
+}

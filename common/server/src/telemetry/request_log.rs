@@ -1,0 +1,77 @@
+//! Logs slow and failed requests.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use axum::response::Response;
+use bazaar_protocol::{ApiError, ErrorKind};
+
+use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, request_context::RequestContext};
+
+pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
+/// An overloaded process must not spend its time on logging.
+const LINES_PER_SECOND_MAX: u64 = 50;
+/// A client chooses the path, and must not decide how fast the log grows.
+const PATH_BYTES_MAX: usize = 300;
+/// An error is a normal response here, which probes expect.
+const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
+
+static SLOW_MS: AtomicU64 = AtomicU64::new(SLOW_REQUEST_MS_DEFAULT);
+
+/// 0 turns the logging of slow requests off.
+pub(crate) fn set_slow_ms(millis: u64) {
+    SLOW_MS.store(millis, Ordering::Relaxed);
+}
+
+/// Whether a request this slow is logged.
+pub fn is_slow(took: Duration) -> bool {
+    let slow = SLOW_MS.load(Ordering::Relaxed);
+    slow > 0 && took >= Duration::from_millis(slow)
+}
+
+/// Whether the limit of lines per second allows another line.
+pub fn may_log() -> bool {
+    static LINES: RateLimit = RateLimit::new(LINES_PER_SECOND_MAX, Duration::from_secs(1));
+    let allowed = LINES.allows().is_some();
+    if !allowed {
+        SUPPRESSED_LOG_LINES.counter().increment(1);
+    }
+    allowed
+}
+
+pub(crate) struct RequestSummary<'a> {
+    /// Whether a client sent the request, not another process of the cluster.
+    pub(crate) is_public: bool,
+    pub(crate) method: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) took: Duration,
+}
+
+impl RequestSummary<'_> {
+    /// Processes of the cluster retry failed reads, so those failures are not logged.
+    fn may_fail_quietly(&self) -> bool {
+        QUIET_PATHS.contains(&self.path) || (!self.is_public && self.method == "GET")
+    }
+}
+
+pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
+    let is_failure = response.status().is_server_error();
+    let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());
+    if !is_logged || !may_log() {
+        return;
+    }
+    let error = response.extensions().get::<ApiError>();
+    let message = if is_failure { "request failed" } else { "slow request" };
+    tracing::warn!(
+        request = context.id.as_str(),
+        trace = context.trace.as_ref().map(|point| point.trace_id()),
+        method = summary.method,
+        path = &summary.path[..summary.path.floor_char_boundary(PATH_BYTES_MAX)],
+        status = response.status().as_u16(),
+        kind = error.map(|error| ErrorKind::as_str(error.kind)),
+        took_ms = u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX),
+        "{message}"
+    );
+}

@@ -1,0 +1,123 @@
+//! Tests of tokens.
+
+use std::fs;
+
+use axum::http::{HeaderMap, HeaderValue, header};
+use bazaar_protocol::{ErrorKind, config::AuthConfig};
+use bazaar_server::{
+    Auth,
+    security::auth::tokens::{self, Permission, Tokens},
+};
+use tempfile::TempDir;
+
+const TRADER: &str = "of-the-trader";
+const READER: &str = "of-the-reader";
+const OLD: &str = "of-a-trader-before";
+
+fn entry(name: &str, token: &str, scopes: &str, more: &str) -> String {
+    format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [{scopes}]\n{more}\n", tokens::hash(token))
+}
+
+fn content() -> String {
+    entry("till", TRADER, "\"trade\"", &format!("expires = {}", tokens::date_in(1)))
+        + &entry("page", READER, "\"read\"", "")
+        + &entry("old", OLD, "\"trade\"", &format!("expires = {}", tokens::date_in(0)))
+}
+
+fn auth(dir: &TempDir, anonymous_reads: bool) -> Auth {
+    let file = dir.path().join("tokens.toml");
+    fs::write(&file, content()).unwrap();
+    Auth::load(Some(&AuthConfig { tokens: file.to_string_lossy().into_owned(), anonymous_reads })).unwrap()
+}
+
+fn with(values: &[&str]) -> HeaderMap {
+    values.iter().map(|value| (header::AUTHORIZATION, HeaderValue::from_str(value).unwrap())).collect()
+}
+
+fn checked(auth: &Auth, values: &[&str], wanted: Permission) -> Result<Option<String>, ErrorKind> {
+    let checked = auth.check(&with(values), wanted);
+    checked.map(|sender| sender.scope().map(ToString::to_string)).map_err(|error| error.kind)
+}
+
+#[tokio::test]
+async fn a_token_permits_what_its_scopes_say() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let trader = format!("Bearer {TRADER}");
+    let reader = format!("bearer  {READER}");
+    for (value, wanted, result) in [
+        (&trader, Permission::Trade, Ok(Some("till".to_owned()))),
+        (&trader, Permission::Read, Ok(Some("till".to_owned()))),
+        (&trader, Permission::Admin, Err(ErrorKind::Forbidden)),
+        (&reader, Permission::Read, Ok(Some("page".to_owned()))),
+        (&reader, Permission::Trade, Err(ErrorKind::Forbidden)),
+    ] {
+        assert_eq!(checked(&auth, &[value], wanted), result, "{value} {wanted}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_tokens_are_rejected() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let trader = format!("Bearer {TRADER}");
+    let old = format!("Bearer {OLD}");
+    let basic = format!("Basic {TRADER}");
+    let hash = format!("Bearer {}", tokens::hash(TRADER));
+    let cases: [&[&str]; 8] =
+        [&[], &["Bearer"], &["Bearer "], &["Bearer x"], &[&old], &[&basic], &[&hash], &[&trader, &trader]];
+    for case in cases {
+        assert_eq!(checked(&auth, case, Permission::Read), Err(ErrorKind::Unauthenticated), "{case:?}");
+    }
+}
+
+#[tokio::test]
+async fn anonymous_reads_need_no_token_but_reject_an_invalid_one() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, true);
+    assert_eq!(checked(&auth, &[], Permission::Read), Ok(None));
+    assert_eq!(checked(&auth, &["Bearer x"], Permission::Read), Err(ErrorKind::Unauthenticated));
+    assert_eq!(checked(&auth, &[], Permission::Trade), Err(ErrorKind::Unauthenticated));
+    assert_eq!(checked(&Auth::default(), &[], Permission::Admin), Ok(None), "without [auth], no request needs a token");
+}
+
+#[tokio::test]
+async fn a_changed_file_is_reloaded_and_no_mistake_keeps_a_token_alive() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let file = dir.path().join("tokens.toml");
+    let reader = format!("Bearer {READER}");
+    let again = |text: String| {
+        fs::write(&file, text).unwrap();
+        auth.reload();
+        checked(&auth, &[&reader], Permission::Read)
+    };
+    let mistake = "[[token]]\nname = 1\n";
+    let without_reader = entry("till", TRADER, "\"trade\"", "");
+    assert_eq!(again(without_reader + mistake), Err(ErrorKind::Unauthenticated));
+    assert!(again(content() + mistake).is_ok());
+}
+
+#[test]
+fn invalid_files_are_rejected() {
+    let short = "[[token]]\nname = \"a\"\nhash = \"abc\"\nscopes = [\"read\"]\n".to_owned();
+    for (text, why) in [
+        (entry("a", "x", "", ""), "token a: scopes: expected"),
+        (entry("a b", "x", "\"read\"", ""), "token name must be"),
+        (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scopes admin and manage act for all accounts"),
+        (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
+        (entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""), "has another account"),
+        (short, "token a: hash: expected"),
+        (
+            entry("a", "x", "\"read\"", "expires = 12:00:00"),
+            "token a: expires: expected a date such as 2030-01-31, got 12:00:00",
+        ),
+        (
+            entry("a", "x", "\"write\"", ""),
+            "line 4: token.scopes: expected one of `trade`, `read`, `admin`, `manage`, got write",
+        ),
+    ] {
+        let error = format!("{:#}", Tokens::parse(&text).unwrap_err());
+        assert!(error.contains(why), "{error}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Rare calls and the handshakes of links, against servers that are absent, late, wrong or broken.
+
+use std::{future::Future, time::Duration};
+
+use axum::{Router, extract::Request, routing::get};
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::ErrorBody,
+    internal::{ClientHello, Protocol},
+};
+use bazaar_server::{
+    ApiFailure, CallError, Caller, HttpLimits,
+    link::{Dialer, Hello},
+    security::tls::{Connector, Identity},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    join,
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The body of each request, encoded from `()`.
+const BODY: &[u8] = b"null";
+
+/// A server whose connections are handled by the test.
+struct Server {
+    listener: TcpListener,
+    caller: Caller,
+    url: String,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let caller = Caller::new();
+        let url = caller.url(listener.local_addr().unwrap(), "/path?query");
+        Self { listener, caller, url }
+    }
+
+    async fn call(&self) -> Result<u64, CallError> {
+        self.caller.post_json(&self.url, &(), TIMEOUT).await
+    }
+
+    async fn accept(&self) -> TcpStream {
+        in_time(self.listener.accept()).await.unwrap().0
+    }
+
+    /// Answers a call on a new connection.
+    async fn call_answered(&self, answer: &[u8]) -> (Result<u64, CallError>, TcpStream) {
+        join!(self.call(), async {
+            let mut stream = self.accept().await;
+            serve(&mut stream, answer).await;
+            stream
+        })
+    }
+}
+
+async fn in_time<F: Future>(work: F) -> F::Output {
+    timeout(TIMEOUT, work).await.expect("the test is not stuck")
+}
+
+/// Reads a request and returns its head.
+async fn read_request(stream: &mut TcpStream) -> String {
+    let mut request = Vec::new();
+    while !request.ends_with(&[b"\r\n\r\n", BODY].concat()) {
+        assert_ne!(in_time(stream.read_buf(&mut request)).await.unwrap(), 0, "the request is incomplete");
+    }
+    String::from_utf8(request).unwrap()
+}
+
+async fn serve(stream: &mut TcpStream, answer: &[u8]) {
+    read_request(stream).await;
+    stream.write_all(answer).await.unwrap();
+}
+
+fn answer(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
+    let head = format!("HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\n\r\n", body.len());
+    [head.as_bytes(), body].concat()
+}
+
+/// The name may lead to another process by the next call.
+#[tokio::test]
+async fn every_call_opens_a_new_connection() {
+    let server = Server::start().await;
+    let success = answer(200, "", b"7");
+    let (first, _still_open) = server.call_answered(&success).await;
+    let (second, _) = server.call_answered(&success).await;
+    assert_eq!((first, second), (Ok(7), Ok(7)));
+}
+
+#[tokio::test]
+async fn without_a_listener_a_call_is_refused() {
+    // The socket does not listen, but keeps other tests from getting its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
+    let caller = Caller::new();
+    let refused = caller.post_json::<u64>(&caller.url(socket.local_addr().unwrap(), "/"), &(), TIMEOUT).await;
+    assert!(matches!(refused, Err(CallError::Refused)), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_call_without_an_answer_times_out() {
+    let server = Server::start().await;
+    let late = server.caller.post_json::<u64>(&server.url, &(), Duration::from_millis(1)).await;
+    assert_eq!(late, Err(CallError::Timeout));
+}
+
+#[tokio::test]
+async fn invalid_answers_are_errors() {
+    for invalid in [
+        b"nonsense\r\n\r\n".to_vec(),
+        answer(200, "", b"\xff"),
+        answer(500, "", b"<html>"),
+        answer(302, "location: /\r\n", b""),
+    ] {
+        let text = String::from_utf8_lossy(&invalid).into_owned();
+        let (result, _) = Server::start().await.call_answered(&invalid).await;
+        assert!(matches!(result, Err(CallError::Broken(_))), "{text}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_error_in_an_answer_is_returned() {
+    let error = ApiError::new(ErrorKind::NotLeader, "replica 3 leads").with_leader(Some(3));
+    let body = serde_json::to_vec(&ErrorBody { error: error.clone() }).unwrap();
+    let (result, _) = Server::start().await.call_answered(&answer(421, "", &body)).await;
+    assert!(matches!(result, Err(CallError::Api(found)) if found == error));
+}
+
+/// Starts a process that accepts links, and returns its address.
+async fn replica(id: u64, cluster: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let accept = async move |request: Request| {
+        let (response, link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), cluster)?.accept(cluster);
+        tokio::spawn(async move { link.closed().await });
+        Ok::<_, ApiFailure>(response)
+    };
+    let routes = Router::new().route(ClientHello::PATH, get(accept));
+    tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    address
+}
+
+#[tokio::test]
+async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same_address() {
+    let targets =
+        [replica(2, "ours").await, replica(2, "theirs").await, replica(1, "theirs").await, replica(1, "ours").await];
+    let server = Server::start().await;
+    let address = server.listener.local_addr().unwrap().to_string();
+    // Each connection leads to the next process, and must have been closed before.
+    tokio::spawn(async move {
+        for target in targets {
+            let mut target = TcpStream::connect(target).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut server.accept().await, &mut target).await;
+        }
+    });
+    let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(1), address);
+    let mut dial = async || dialer.dial(ClientHello { wants_status: true }, Some("ours")).await;
+    for kind in [ErrorKind::NotFound, ErrorKind::NotFound, ErrorKind::WrongCluster] {
+        let error = dial().await.err().unwrap();
+        assert!(matches!(&error, CallError::Api(error) if error.kind == kind), "{error}");
+    }
+    assert_eq!(&**dial().await.unwrap().cluster(), "ours");
+}
+
+#[tokio::test]
+async fn a_request_that_is_no_upgrade_is_rejected() {
+    let caller = Caller::new();
+    let url = caller.url(replica(1, "ours").await, ClientHello::PATH);
+    let error = caller.get_json::<()>(&url, TIMEOUT).await.unwrap_err();
+    assert!(matches!(&error, CallError::Api(error) if error.kind == ErrorKind::InvalidRequest), "{error}");
+}

@@ -1,0 +1,287 @@
+//! Tests of TLS: client certificates, the identity of processes, and reloaded files.
+
+use std::{fs, time::Duration};
+
+use axum::{Router, routing::get};
+use bazaar_protocol::{CommitStatus, config::TlsConfig};
+use bazaar_server::{
+    CallError, HttpLimits, JsonResponse, Tls,
+    security::tls::{Connector, Identity},
+    serve,
+};
+use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A CA and a folder with its certificates.
+struct Folder {
+    dir: TempDir,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Folder {
+    fn new() -> Self {
+        let dir = TempDir::new().unwrap();
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fs::write(dir.path().join("authority.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        Self { dir, issuer: Issuer::new(params, key) }
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.dir.path().join(name).to_string_lossy().into_owned()
+    }
+
+    /// Creates a certificate for these names. Returns the files of the certificate and the key.
+    fn sign(&self, file: &str, names: &[&str]) -> (String, String) {
+        self.sign_until(3_000, file, names)
+    }
+
+    fn sign_until(&self, year: i32, file: &str, names: &[&str]) -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let mut params =
+            CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let pair = (self.file(&format!("{file}.pem")), self.file(&format!("{file}.key")));
+        fs::write(&pair.0, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
+        fs::write(&pair.1, key.serialize_pem()).unwrap();
+        pair
+    }
+
+    fn sign_catalog(&self) {
+        self.sign("catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
+    }
+
+    fn config(&self) -> TlsConfig {
+        TlsConfig {
+            authority: self.file("authority.pem"),
+            certificate: self.file("{process}.pem"),
+            key: self.file("{process}.key"),
+            public_certificate: None,
+            public_key: None,
+        }
+    }
+
+    fn connector(&self, pair: Option<(String, String)>) -> Connector {
+        Connector::load(self.file("authority.pem"), pair).unwrap()
+    }
+}
+
+/// The internal listener of a catalog, with a path for replicas only.
+struct Served {
+    tls: Tls,
+    address: String,
+    _stop: tokio_util::sync::DropGuard,
+}
+
+async fn served(folder: &Folder) -> Served {
+    served_with(folder, HttpLimits::default()).await
+}
+
+async fn served_with(folder: &Folder, limits: HttpLimits) -> Served {
+    let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let replicas_only = Router::new().route("/publish", get(|| async { "published" }).post(async || JsonResponse(())));
+    let routes = Router::new()
+        .route("/look", get(|| async { "seen" }))
+        .merge(tls.only(|who| matches!(who, Identity::Replica(_)), replicas_only));
+    let stop = CancellationToken::new();
+    tokio::spawn(serve(tls.internal(listener), routes, limits, stop.clone()));
+    Served { tls, address, _stop: stop.drop_guard() }
+}
+
+async fn get_path(connector: &Connector, served: &Served, path: &str) -> Result<(u16, String), reqwest::Error> {
+    let caller = connector.caller();
+    let answer = caller.http().get(caller.url(&served.address, path)).timeout(TIMEOUT).send().await?;
+    Ok((answer.status().as_u16(), answer.text().await?))
+}
+
+#[tokio::test]
+async fn a_certificate_permits_only_the_requests_of_its_process() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let of = |name: &str| folder.connector(Some(folder.sign("peer", &[name])));
+    let replica = of("replica-2.bazaar.internal");
+    assert_eq!(get_path(&replica, &served, "/publish").await.unwrap(), (200, "published".into()));
+    let frontend = of("frontend.bazaar.internal");
+    assert_eq!(get_path(&frontend, &served, "/look").await.unwrap(), (200, "seen".into()));
+    let (status, body) = get_path(&frontend, &served, "/publish").await.unwrap();
+    assert!(status == 403 && body.contains("\"kind\":\"forbidden\""), "{status} {body}");
+    // The client must learn that the change did not happen, so that it can safely retry.
+    let publish = async |connector: &Connector| {
+        let caller = connector.caller();
+        caller.post_json::<()>(&caller.url(&served.address, "/publish"), &(), TIMEOUT).await
+    };
+    assert!(publish(&replica).await.is_ok());
+    let refused = publish(&frontend).await;
+    assert!(matches!(refused, Err(CallError::Api(error)) if error.outcome == Some(CommitStatus::NotApplied)));
+    for stranger in ["shop.example", "replica-01.bazaar.internal", "replica-1.bazaar.internal.shop.example"] {
+        assert!(get_path(&of(stranger), &served, "/look").await.is_err(), "{stranger}");
+    }
+}
+
+#[tokio::test]
+async fn clients_without_a_certificate_of_the_ca_are_rejected() {
+    let folder = Folder::new();
+    let other = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let forged = other.sign("replica-1", &["replica-1.bazaar.internal"]);
+    // The last client rejects the server, whose certificate is from another CA.
+    let connectors = [folder.connector(None), folder.connector(Some(forged.clone())), other.connector(Some(forged))];
+    let mut errors = Vec::new();
+    for connector in connectors {
+        let caller = connector.caller();
+        let error = caller.get_json::<()>(&caller.url(&served.address, "/look"), TIMEOUT).await.unwrap_err();
+        let of_http_client = CallError::from(get_path(&connector, &served, "/look").await.unwrap_err());
+        assert_eq!(format!("{error:?}"), format!("{of_http_client:?}"));
+        errors.push(error);
+    }
+    assert!(matches!(errors[..], [CallError::Untrusted(_), _, CallError::Untrusted(_)]), "{errors:?}");
+}
+
+#[tokio::test]
+async fn clients_reject_the_certificate_of_another_process() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let connector = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"])));
+    let connect = async || TcpStream::connect(&served.address).await.unwrap();
+    assert!(connector.to_host(connect().await, "catalog.bazaar.internal").await.is_ok());
+    assert!(connector.to_host(connect().await, "replica-2.bazaar.internal").await.is_err());
+    assert!(connector.to_host(connect().await, "127.0.0.2").await.is_err());
+}
+
+#[tokio::test]
+async fn plain_http_on_a_listener_with_tls_gets_an_error() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let mut stream = TcpStream::connect(&served.address).await.unwrap();
+    stream.write_all(b"GET /look HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+    let mut answer = String::new();
+    timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.expect("the connection closes").unwrap();
+    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("use https"), "{answer}");
+}
+
+#[tokio::test]
+async fn clients_that_do_not_complete_the_handshake_are_disconnected() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let limits = HttpLimits { handshake_timeout: Duration::from_millis(100), ..HttpLimits::default() };
+    let served = served_with(&folder, limits).await;
+    let closed = async |start: &[u8]| {
+        let mut stream = TcpStream::connect(&served.address).await.unwrap();
+        stream.write_all(start).await.unwrap();
+        let mut answer = Vec::new();
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("the connection closes");
+        assert!(answer.is_empty(), "{answer:?}");
+    };
+    tokio::join!(closed(b""), closed(&HANDSHAKE_START[..1]), closed(HANDSHAKE_START));
+}
+
+/// The header of a record whose 512 bytes never arrive.
+const HANDSHAKE_START: &[u8] = &[0x16, 3, 1, 2, 0];
+
+#[tokio::test]
+async fn a_public_listener_has_its_own_certificate_and_requests_none() {
+    let folder = Folder::new();
+    folder.sign("frontend", &["frontend.bazaar.internal"]);
+    let (certificate, key) = folder.sign("public", &["shop.example"]);
+    let config = TlsConfig { public_certificate: Some(certificate), public_key: Some(key), ..folder.config() };
+    let tls = Tls::load(Some(&config), Identity::Frontend).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let listener = tls.public(listener);
+    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap().0, TIMEOUT).await };
+    let connector = folder.connector(None);
+    let (accepted, connected) = tokio::join!(accepting, connector.to_host(stream, "shop.example"));
+    assert_eq!(accepted.unwrap().1, None);
+    connected.unwrap();
+}
+
+#[tokio::test]
+async fn a_public_listener_rejects_requests_that_need_a_certificate() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let routes = tls.only(|_| true, Router::new().route("/publish", get(|| async { "published" })));
+    let stop = CancellationToken::new();
+    tokio::spawn(serve(tls.public(listener), routes, HttpLimits::default(), stop.clone()));
+    let _stop = stop.drop_guard();
+    let caller = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
+    let answer = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
+    assert_eq!(answer.status(), 403);
+}
+
+#[tokio::test]
+async fn valid_files_are_reloaded_and_open_connections_continue() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
+    let caller = connector.caller();
+    let look = async || caller.http().get(caller.url(&served.address, "/look")).send().await.unwrap().status();
+    assert_eq!(look().await, 200);
+    // While only one of the two files is replaced, they do not match.
+    fs::write(folder.file("catalog.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    served.tls.reload();
+    assert!(get_path(&connector, &served, "/look").await.is_ok(), "the previous certificate is in use");
+    folder.sign("catalog", &["catalog.bazaar.internal", "127.0.0.2"]);
+    served.tls.reload();
+    assert_eq!(look().await, 200, "open connections continue");
+    assert!(get_path(&connector, &served, "/look").await.is_err(), "new connections get the new certificate");
+    // A matching pair, but of another process.
+    let (certificate, key) = folder.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1"]);
+    fs::copy(certificate, folder.file("catalog.pem")).unwrap();
+    fs::copy(key, folder.file("catalog.key")).unwrap();
+    served.tls.reload();
+    assert!(get_path(&connector, &served, "/look").await.is_err(), "the previous certificate stays in use");
+    folder.sign_catalog();
+    served.tls.reload();
+    assert!(get_path(&connector, &served, "/look").await.is_ok(), "a valid pair is loaded again");
+}
+
+#[tokio::test]
+async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one() {
+    let [folder, other] = [Folder::new(), Folder::new()];
+    folder.sign_catalog();
+    other.sign_catalog();
+    let served = served(&folder).await;
+    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
+    folder.sign_until(2_001, "catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
+    for foreign in [&[][..], &["catalog.pem", "catalog.key"], &["authority.pem"]] {
+        for file in foreign {
+            fs::copy(other.file(file), folder.file(file)).unwrap();
+        }
+        served.tls.reload();
+        assert!(get_path(&connector, &served, "/look").await.is_ok(), "{foreign:?}");
+    }
+}
+
+#[tokio::test]
+async fn errors_name_the_wrong_file() {
+    let folder = Folder::new();
+    let refused = |process| format!("{:#}", Tls::load(Some(&folder.config()), process).unwrap_err());
+    assert!(refused(Identity::Catalog).contains("cannot read") && refused(Identity::Catalog).contains("catalog.pem"));
+    folder.sign("catalog", &["frontend.bazaar.internal"]);
+    assert!(refused(Identity::Catalog).contains("is not for this process (catalog.bazaar.internal)"));
+    folder.sign("replica-1", &["replica-1.bazaar.internal", "replica-2.bazaar.internal"]);
+    assert!(refused(Identity::Replica(1)).contains("is not for this process"), "it names two processes");
+    fs::write(folder.file("authority.pem"), "").unwrap();
+    folder.sign_catalog();
+    assert!(refused(Identity::Catalog).contains("no certificate in"));
+}

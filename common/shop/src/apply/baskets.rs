@@ -1,0 +1,535 @@
+//! Applies baskets, the changes and ends of holds, and returns (ADR 0019). The rules of `apply.rs` hold here too.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use super::{
+    AppliedState, Applier, Failure, Store, StoreError,
+    holds::Hold,
+    rows::{self, BASKET, HOLD, LINE_COUNT, RETURNED},
+};
+use crate::{
+    AccountId, Cents, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp,
+    basket::{Basket, BasketState, PricedLine, RejectedLines},
+    feed::{EventType, OtherEvent, UnitChange},
+    inventory::{Balances, Movement},
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL},
+    operation::{Actor, BasketAction, BasketRequest, Line, NewBasket, Return, ReturnedLine},
+    order::Decision,
+};
+
+/// One entry stops ending holds when it has released this many lines, so that heartbeats and trades are not delayed.
+/// All replicas must use the same number: changing it needs a new cluster version.
+const EXPIRED_LINES_MAX: usize = 512;
+
+/// Decides the lines of one request on copies of the balances, so that nothing changes unless all of them pass.
+struct Draft<'a> {
+    account: Option<&'a AccountId>,
+    /// The balances after each accepted step.
+    steps: Vec<Balances>,
+    /// The last step of each stock. If each line started from the stored balances, two could take the same units.
+    last_steps: BTreeMap<StockName, usize>,
+    /// The client learns of all failing lines at once. Later lines are decided as if these were missing.
+    rejected: Vec<(usize, Rejection)>,
+}
+
+impl<'a> Draft<'a> {
+    fn new(account: Option<&'a AccountId>) -> Self {
+        Self { account, steps: Vec::new(), last_steps: BTreeMap::new(), rejected: Vec::new() }
+    }
+
+    /// Adds a step for the line at `index`. Returns the balances after it, or `None` if it is rejected.
+    fn step<S: Store>(
+        &mut self,
+        applier: &Applier<'_, S>,
+        index: usize,
+        name: StockName,
+        decide: impl FnOnce(Balances) -> Result<Balances, Rejection>,
+    ) -> Result<Option<Balances>, S::Error> {
+        let before = match self.last_steps.get(&name) {
+            Some(step) => Some(self.steps[*step]),
+            None => applier.balances(&name, self.account)?,
+        };
+        let after = before.ok_or(Rejection::StockNotFound).and_then(decide);
+        match after {
+            Ok(after) => {
+                self.last_steps.insert(name, self.steps.len());
+                self.steps.push(after);
+            }
+            Err(rejection) => self.rejected.push((index, rejection)),
+        }
+        Ok(after.ok())
+    }
+
+    fn finish<E>(self) -> Result<Vec<Balances>, Failure<E>> {
+        if self.rejected.is_empty() { Ok(self.steps) } else { Err(Failure::Lines(RejectedLines(self.rejected))) }
+    }
+}
+
+impl<S: Store> Applier<'_, S> {
+    pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure<S::Error>> {
+        let expires = request.hold_seconds.map(|seconds| self.deadline(seconds));
+        if expires.is_some() && !self.state.holds.has_room_for(key.scope()) {
+            return Err(Rejection::TooManyHolds.into());
+        }
+        let mut draft = Draft::new(request.account.as_ref());
+        for (index, line) in request.lines.iter().enumerate() {
+            let movement = if expires.is_some() { Movement::Hold } else { Movement::Trade(line.side) };
+            draft.step(self, index, line.name, |before| {
+                before.check(line).map(|()| before.moved(movement, line.quantity))
+            })?;
+        }
+        let steps = draft.finish::<S::Error>()?;
+        // Nothing can fail from here on.
+        self.state.last_basket += 1;
+        let lines = request.lines.iter().zip(&steps).map(|(line, after)| PricedLine {
+            name: line.name,
+            side: line.side,
+            quantity: line.quantity,
+            price: line.price.unwrap_or(after.stock.price),
+            has_own_price: line.price.is_some(),
+        });
+        let mut basket = Basket {
+            id: self.state.last_basket,
+            key: key.clone(),
+            state: if expires.is_some() { BasketState::Held } else { BasketState::Confirmed },
+            lines: lines.collect(),
+            account: request.account.clone(),
+            reference: request.reference.clone(),
+            time: self.time,
+            expires,
+            first_order: None,
+        };
+        self.put_lines(&mut basket, steps);
+        self.put_line_count(&basket);
+        if expires.is_some() {
+            self.put_hold(&basket);
+            self.put_hold_event(EventType::HoldMade, Some(key), &basket, UnitChange::of_hold(&[], &basket.lines));
+        }
+        self.put_row(rows::numbered(BASKET, basket.id), &basket);
+        Ok(Decision::Basket(Box::new(basket)))
+    }
+
+    fn put_line_count(&mut self, basket: &Basket) {
+        let lines = u16::try_from(basket.lines.len()).expect("at most BASKET_LINES_MAX");
+        if lines > BASKET_LINES_USUAL {
+            self.put_row(rows::numbered(LINE_COUNT, basket.id), &lines);
+        }
+    }
+
+    fn deadline(&self, hold_seconds: u32) -> Timestamp {
+        self.time.plus(Duration::from_secs(hold_seconds.into()))
+    }
+
+    /// Stores the balances after each line, and its order if the basket is confirmed.
+    fn put_lines(&mut self, basket: &mut Basket, steps: Vec<Balances>) {
+        for (after, &PricedLine { side, quantity, price, .. }) in steps.into_iter().zip(&basket.lines) {
+            self.put_balances(after, basket.account.as_ref());
+            if basket.state == BasketState::Confirmed {
+                let account = basket.account.clone();
+                let reference = basket.reference.clone();
+                let order = self.next_order(&basket.key, &after.stock, side, quantity);
+                basket.first_order.get_or_insert(order.number);
+                self.put_order(&Order { price, account, reference, basket: Some(basket.id), ..order });
+            }
+        }
+    }
+
+    fn put_hold(&mut self, basket: &Basket) {
+        let expires = basket.expires.expect("a hold has a deadline");
+        let token = basket.key.scope().map(str::to_owned);
+        let hold = Hold { id: basket.id, made: self.time, expires, account: basket.account.clone(), token };
+        self.put_row(rows::numbered(HOLD, hold.id), &hold);
+        self.state.holds.insert(hold);
+    }
+
+    fn put_hold_event(
+        &mut self,
+        kind: EventType,
+        key: Option<&IdempotencyKey>,
+        basket: &Basket,
+        changes: Vec<UnitChange>,
+    ) {
+        let event = self.next_event(kind, key, changes);
+        let reference = basket.reference.clone();
+        let account = basket.account.clone();
+        self.put_event(&OtherEvent { reference, account, basket: Some(basket.id), expires: basket.expires, ..event });
+    }
+
+    pub(super) fn on_basket(
+        &mut self,
+        key: &IdempotencyKey,
+        request: &BasketRequest,
+    ) -> Result<Decision, Failure<S::Error>> {
+        // Before the basket is read, because that is the work which an entry must bound.
+        if let Some(lines) =
+            self.row(&rows::numbered(LINE_COUNT, request.id))?.filter(|lines| *lines > request.lines_max())
+        {
+            return Ok(Decision::RetryWithLineCount { lines });
+        }
+        let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
+        check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
+        // The deadline counts, not the sweep. This is the only rejection that changes something: if the hold stayed open,
+        // a leader with a slower clock could confirm it after its client was told that it has expired.
+        if self.state.holds.is_expired(basket.id, self.time) {
+            self.release(None, &mut basket, BasketState::Expired)?;
+        }
+        match (basket.state, &request.action) {
+            // Also if it is confirmed already: a success must mean that the customer has got what they paid for.
+            (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total: Some(paid) })
+                if *paid != basket.total() =>
+            {
+                return Err(Rejection::BasketChanged.into());
+            }
+            (BasketState::Held, BasketAction::Confirm { .. }) => self.confirm(key, &mut basket)?,
+            (BasketState::Held, BasketAction::Cancel) => {
+                self.release(Some(key), &mut basket, BasketState::Cancelled)?
+            }
+            (BasketState::Held, BasketAction::Change { lines, hold_seconds }) => {
+                self.change(key, &mut basket, lines.as_deref(), *hold_seconds)?;
+            }
+            (BasketState::Held, BasketAction::Return { .. }) => {
+                return Err(Rejection::ReturnLimit { available: 0 }.into());
+            }
+            (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
+                return self.return_basket(key, &basket, lines.as_deref(), *restock);
+            }
+            // A second request with another key, such as a payment notification that arrives twice.
+            (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
+            }
+            (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
+            (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled.into()),
+            (BasketState::Expired, _) => return Err(Rejection::HoldExpired.into()),
+        }
+        Ok(Decision::Basket(Box::new(basket)))
+    }
+
+    /// Ends some of the holds that have expired at the time of the entry, the earliest first.
+    pub(super) fn sweep(&mut self, now: Timestamp) -> Result<(), S::Error> {
+        let mut lines = 0;
+        while lines < EXPIRED_LINES_MAX
+            && let Some(id) = self.state.holds.next_expired(now)
+        {
+            let basket = self.row(&rows::numbered(BASKET, id))?;
+            let mut basket = basket.ok_or_else(|| S::Error::damaged(format!("the hold {id} has no basket")))?;
+            self.release(None, &mut basket, BasketState::Expired)?;
+            lines += basket.lines.len();
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self, key: &IdempotencyKey, basket: &mut Basket) -> Result<(), Failure<S::Error>> {
+        let mut draft = Draft::new(basket.account.as_ref());
+        for (index, line) in basket.lines.iter().enumerate() {
+            draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
+        }
+        // The rejection stays for ever, and each new key gets another. It must not be far larger than its request.
+        draft.rejected.truncate(BASKET_LINES_USUAL.into());
+        let steps = draft.finish::<S::Error>()?;
+        self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
+        Ok(())
+    }
+
+    /// Freeing held units cannot be rejected, so only the store can fail.
+    fn release(
+        &mut self,
+        key: Option<&IdempotencyKey>,
+        basket: &mut Basket,
+        state: BasketState,
+    ) -> Result<(), S::Error> {
+        let mut draft = Draft::new(basket.account.as_ref());
+        for (index, line) in basket.lines.iter().enumerate() {
+            draft.step(self, index, line.name, |before| Ok(before.moved(Movement::Release, line.quantity)))?;
+        }
+        let steps = draft.finish::<S::Error>().expect("the record of a stock is never deleted");
+        self.end_hold(key, basket, state, steps);
+        Ok(())
+    }
+
+    fn end_hold(
+        &mut self,
+        key: Option<&IdempotencyKey>,
+        basket: &mut Basket,
+        state: BasketState,
+        steps: Vec<Balances>,
+    ) {
+        basket.state = state;
+        self.put_lines(basket, steps);
+        let kind = match state {
+            BasketState::Confirmed => EventType::HoldConfirmed,
+            BasketState::Cancelled => EventType::HoldCancelled,
+            BasketState::Expired => EventType::HoldExpired,
+            BasketState::Held => unreachable!("this is the end of the hold"),
+        };
+        self.put_hold_event(kind, key, basket, UnitChange::of_hold(&basket.lines, &[]));
+        self.state.holds.remove(basket.id);
+        self.changes.rows.insert(rows::numbered(HOLD, basket.id), None);
+        self.put_row(rows::numbered(BASKET, basket.id), basket);
+    }
+
+    fn change(
+        &mut self,
+        key: &IdempotencyKey,
+        basket: &mut Basket,
+        wanted: Option<&[Line]>,
+        hold_seconds: Option<u32>,
+    ) -> Result<(), Failure<S::Error>> {
+        let before = basket.lines.clone();
+        if let Some(wanted) = wanted {
+            let (lines, steps) = self.try_change(basket, wanted)?;
+            steps.into_iter().for_each(|after| self.put_balances(after, basket.account.as_ref()));
+            basket.lines = lines;
+            self.changes.rows.insert(rows::numbered(LINE_COUNT, basket.id), None);
+            self.put_line_count(basket);
+        }
+        if let Some(seconds) = hold_seconds {
+            basket.expires = Some(self.deadline(seconds));
+            self.state.holds.remove(basket.id);
+            self.put_hold(basket);
+        }
+        let mut changes = UnitChange::of_hold(&before, &basket.lines);
+        // Events stay for ever. A short request that only moves the deadline must not store all lines once more.
+        changes.retain(|change| change.held != 0);
+        self.put_hold_event(EventType::HoldChanged, Some(key), basket, changes);
+        self.put_row(rows::numbered(BASKET, basket.id), basket);
+        Ok(())
+    }
+
+    /// The lines of a hold that is to have the `wanted` ones, and the balances on the way there. The units that it has
+    /// already do not move, so no rule about units applies to them.
+    fn try_change(
+        &self,
+        basket: &Basket,
+        wanted: &[Line],
+    ) -> Result<(Vec<PricedLine>, Vec<Balances>), Failure<S::Error>> {
+        let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
+        let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
+        let part = |units| Quantity::new(units).expect("a part of a line");
+        let mut draft = Draft::new(basket.account.as_ref());
+        let mut lines = Vec::with_capacity(wanted.len());
+        for (index, (line, mut parts)) in wanted.iter().zip(kept).enumerate() {
+            let missing = line.quantity.get() - parts.iter().map(|(units, _)| units).sum::<u64>();
+            if let Err(rejection) = parts.iter().try_for_each(|(_, price)| line.check_limit(*price)) {
+                draft.rejected.push((index, rejection));
+            } else if missing > 0 {
+                let added = Line { quantity: part(missing), ..*line };
+                let kept = line.quantity.get() - missing;
+                let hold =
+                    |before: Balances| before.check(&added).map(|()| before.moved(Movement::Hold, added.quantity));
+                let after =
+                    draft.step(self, index, line.name, |before| hold(before).map_err(|it| with_kept(it, kept)))?;
+                parts.extend(after.map(|after| (missing, line.price.unwrap_or(after.stock.price))));
+            }
+            for same in parts.chunk_by(|one, other| one.1 == other.1) {
+                let quantity = part(same.iter().map(|(units, _)| units).sum());
+                lines.push(PricedLine {
+                    name: line.name,
+                    side: Side::Buy,
+                    quantity,
+                    price: same[0].1,
+                    has_own_price: line.price.is_some(),
+                });
+            }
+        }
+        for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
+            draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, part(units))))?;
+        }
+        let steps = draft.finish::<S::Error>()?;
+        if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
+    }
+
+    /// Orders never change, so the sum of the returns of one has its own row.
+    fn returned(&self, number: u64) -> Result<u64, S::Error> {
+        Ok(self.row(&rows::numbered(RETURNED, number))?.unwrap_or(0))
+    }
+
+    pub(super) fn return_order(
+        &mut self,
+        key: &IdempotencyKey,
+        request: &Return,
+    ) -> Result<Decision, Failure<S::Error>> {
+        let bought = self.order(request.number)?.ok_or(Rejection::OrderNotFound)?;
+        check_owner(&request.actor, key, (&bought.key, bought.account.as_ref()), Rejection::OrderNotFound)?;
+        let quantity = returnable(&bought, self.returned(bought.number)?, request.quantity)?;
+        let before = self.balances(&bought.name, bought.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
+        let (after, restock) = before.take_back(quantity, request.restock)?;
+        Ok(self.put_return(key, bought, quantity, after, restock)?)
+    }
+
+    fn return_basket(
+        &mut self,
+        key: &IdempotencyKey,
+        basket: &Basket,
+        lines: Option<&[ReturnedLine]>,
+        restock: bool,
+    ) -> Result<Decision, Failure<S::Error>> {
+        let first_order = basket.first_order.expect("a confirmed basket has orders");
+        let wanted: Vec<(usize, Option<Quantity>)> = match lines {
+            Some(lines) => lines.iter().map(|line| (line.index, Some(line.quantity))).collect(),
+            None => (0..basket.lines.len()).map(|index| (index, None)).collect(),
+        };
+        let mut draft = Draft::new(basket.account.as_ref());
+        let mut returns = Vec::new();
+        for (index, quantity) in wanted {
+            let bought = if index < basket.lines.len() { self.order(first_order + index as u64)? } else { None };
+            let Some(bought) = bought else {
+                draft.rejected.push((index, Rejection::OrderNotFound));
+                continue;
+            };
+            match returnable(&bought, self.returned(bought.number)?, quantity) {
+                Ok(quantity) => {
+                    draft.step(self, index, bought.name, |before| {
+                        let (after, restock) = before.take_back(quantity, restock)?;
+                        returns.push((bought, quantity, restock));
+                        Ok(after)
+                    })?;
+                }
+                // The client has asked for whatever is left.
+                Err(_) if lines.is_none() => {}
+                Err(rejection) => draft.rejected.push((index, rejection)),
+            }
+        }
+        let steps = draft.finish::<S::Error>()?;
+        if steps.is_empty() {
+            return Err(Rejection::ReturnLimit { available: 0 }.into());
+        }
+        let first = self.state.totals.orders + 1;
+        let count = steps.len() as u64;
+        let mut total_cents = 0;
+        for ((bought, quantity, restock), after) in returns.into_iter().zip(steps) {
+            total_cents -= i128::from(bought.price.get()) * i128::from(quantity.get());
+            self.put_return(key, bought, quantity, after, restock)?;
+        }
+        Ok(Decision::Fresh(Outcome::Returned { first, count, total_cents }))
+    }
+
+    fn put_return(
+        &mut self,
+        key: &IdempotencyKey,
+        bought: Order,
+        quantity: Quantity,
+        after: Balances,
+        restock: bool,
+    ) -> Result<Decision, S::Error> {
+        let Order { number, price, account, reference, .. } = bought;
+        self.put_balances(after, account.as_ref());
+        self.put_row(rows::numbered(RETURNED, number), &(self.returned(number)? + quantity.get()));
+        let order = self.next_order(key, &after.stock, Side::Sell, quantity);
+        Ok(self.put_order(&Order { price, account, reference, returns: Some(number), restock, ..order }))
+    }
+}
+
+/// Decides a request about a basket while the disks are too full for new log entries. `None` means that the request ends
+/// an open hold, and gets an entry nevertheless. A request that would leave the hold open gets no entry, or its retries
+/// could use up the space that is reserved for ending holds.
+pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket: Option<Basket>) -> Option<Decision> {
+    let is_own = |basket: &Basket| {
+        check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)
+            .is_ok()
+    };
+    let Some(basket) = basket.filter(is_own) else { return Some(Decision::NoSpace) };
+    let exists = |units: &UnitChange| state.stocks[&units.name].on_hand.cast_signed() >= units.held;
+    match (basket.state, &request.action) {
+        (_, BasketAction::Confirm { total: Some(paid) }) if *paid != basket.total() => Some(Decision::NoSpace),
+        (BasketState::Held, BasketAction::Cancel) => None,
+        (BasketState::Held, BasketAction::Confirm { .. })
+            if UnitChange::of_hold(&[], &basket.lines).iter().all(exists) =>
+        {
+            None
+        }
+        (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
+            Some(Decision::Basket(Box::new(basket)))
+        }
+        _ => Some(Decision::NoSpace),
+    }
+}
+
+/// Shares the `unused` units of the `held` lines among the `wanted` ones. Returns the units that each gets, with their
+/// prices.
+///
+/// A line without a price keeps the price at which the customer has reserved its units. It never inherits one that a
+/// manager has set: such units cost the `current_price` of their stock, or a paid line could get the 0.00 of a gift.
+fn keep_units(
+    held: &[PricedLine],
+    unused: &mut [u64],
+    wanted: &[Line],
+    current_price: impl Fn(&StockName) -> Cents,
+) -> Vec<Vec<(u64, Cents)>> {
+    // The held lines of each stock, the earliest first.
+    let mut all = BTreeMap::<StockName, VecDeque<usize>>::new();
+    let mut at_reserved_prices = all.clone();
+    for (index, line) in held.iter().enumerate() {
+        all.entry(line.name).or_default().push_back(index);
+        if !line.has_own_price {
+            at_reserved_prices.entry(line.name).or_default().push_back(index);
+        }
+    }
+    let mut missing: Vec<u64> = wanted.iter().map(|line| line.quantity.get()).collect();
+    let mut kept = vec![Vec::new(); wanted.len()];
+    let mut take = |index: usize, offers: &mut VecDeque<usize>| {
+        while missing[index] > 0
+            && let Some(&offer) = offers.front()
+        {
+            let taken = unused[offer].min(missing[index]);
+            if taken == 0 {
+                offers.pop_front();
+                continue;
+            }
+            unused[offer] -= taken;
+            missing[index] -= taken;
+            let price = match wanted[index].price {
+                Some(own) => own,
+                None if held[offer].has_own_price => current_price(&held[offer].name),
+                None => held[offer].price,
+            };
+            kept[index].push((taken, price));
+        }
+    };
+    // Lines without a price choose first, because a reserved price matters only to them.
+    for (index, line) in wanted.iter().enumerate().filter(|(_, line)| line.price.is_none()) {
+        take(index, at_reserved_prices.entry(line.name).or_default());
+    }
+    for (index, line) in wanted.iter().enumerate() {
+        take(index, all.entry(line.name).or_default());
+    }
+    kept
+}
+
+/// The quantity to return of an order: the `wanted` one, or else all that is left.
+fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
+    if bought.side != Side::Buy {
+        return Err(Rejection::NotABuy);
+    }
+    let available = bought.quantity.get() - returned;
+    let quantity = wanted.or(Quantity::new(available).ok());
+    quantity.filter(|wanted| wanted.get() <= available).ok_or(Rejection::ReturnLimit { available })
+}
+
+/// Makes a rejection of added units say how many the whole line can have.
+fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
+    match rejection {
+        Rejection::InsufficientQuantity { available } => {
+            Rejection::InsufficientQuantity { available: available + kept }
+        }
+        Rejection::AccountLimit { available } => Rejection::AccountLimit { available: available + kept },
+        other => other,
+    }
+}
+
+/// Whether the sender of the request with `key` may change what was made with the key and the account in `owner`.
+fn check_owner(
+    actor: &Actor,
+    key: &IdempotencyKey,
+    owner: (&IdempotencyKey, Option<&AccountId>),
+    not_found: Rejection,
+) -> Result<(), Rejection> {
+    let (owner_key, owner_account) = owner;
+    match actor {
+        Actor::Admin => Ok(()),
+        Actor::Bound(account) if owner_account != Some(account) => Err(not_found),
+        Actor::Bound(_) | Actor::Token if owner_key.scope() == key.scope() => Ok(()),
+        Actor::Bound(_) | Actor::Token => Err(Rejection::OtherToken),
+    }
+}

@@ -1,0 +1,139 @@
+//! The open holds, and when they expire (ADR 0020). Their lines are on disk, with their baskets.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ops::Bound::{Excluded, Included, Unbounded},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    AccountId, Timestamp,
+    filter::{AccountFilter, OpenHolds},
+    limits::HOLDS_MAX,
+};
+
+/// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The id of the basket.
+    pub id: u64,
+    /// When its deadline was last set.
+    pub made: Timestamp,
+    pub expires: Timestamp,
+    pub account: Option<AccountId>,
+    /// The name of the token that made it.
+    pub token: Option<String>,
+}
+
+impl Hold {
+    fn is_expired(&self, now: Timestamp) -> bool {
+        // A hold from the future shows that a clock was wrong, then or now. Nobody knows how old it really is, and waiting
+        // for its deadline could block its units for a year. Ending it is always safe.
+        now >= self.expires || self.made > now.plus(CLOCK_SKEW_MAX)
+    }
+}
+
+/// Invariant: the indexes contain exactly the holds of `by_id`, as far as these have a token.
+#[derive(Debug, Clone, Default)]
+pub struct Holds {
+    by_id: BTreeMap<u64, Hold>,
+    by_deadline: BTreeSet<(Timestamp, u64)>,
+    by_start: BTreeSet<(Timestamp, u64)>,
+    by_account: BTreeSet<(Option<AccountId>, u64)>,
+    by_token: BTreeMap<String, BTreeSet<u64>>,
+}
+
+impl Holds {
+    pub fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Whether this token may open another hold. As with every shared resource (ADR 0015), one client gets at most seven
+    /// eighths of what the others have left.
+    pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
+        let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
+        own < 7 * HOLDS_MAX.saturating_sub(self.count())
+    }
+
+    /// Opens a hold. Only apply and the loading of a stored state may call this.
+    pub fn insert(&mut self, hold: Hold) {
+        if let Some(token) = &hold.token {
+            self.by_token.entry(token.clone()).or_default().insert(hold.id);
+        }
+        self.by_deadline.insert((hold.expires, hold.id));
+        self.by_start.insert((hold.made, hold.id));
+        self.by_account.insert((hold.account.clone(), hold.id));
+        self.by_id.insert(hold.id, hold);
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        let hold = self.by_id.remove(&id).expect("a hold ends once");
+        self.by_deadline.remove(&(hold.expires, id));
+        self.by_start.remove(&(hold.made, id));
+        self.by_account.remove(&(hold.account, id));
+        if let Some(Entry::Occupied(mut ids)) = hold.token.map(|token| self.by_token.entry(token)) {
+            ids.get_mut().remove(&id);
+            if ids.get().is_empty() {
+                ids.remove();
+            }
+        }
+    }
+
+    /// Whether this hold is still open although it has expired.
+    pub(super) fn is_expired(&self, id: u64, now: Timestamp) -> bool {
+        self.by_id.get(&id).is_some_and(|hold| hold.is_expired(now))
+    }
+
+    /// The id of an open hold that has expired, if there is one.
+    pub fn next_expired(&self, now: Timestamp) -> Option<u64> {
+        let candidates = self.by_deadline.first().into_iter().chain(self.by_start.last());
+        candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
+    }
+
+    /// The ids that the query asks for, in order, and the next one if there is one.
+    pub fn ids(&self, query: &OpenHolds) -> Vec<u64> {
+        let after = query.after;
+        let limit = query.limit.saturating_add(1);
+        if let Some(token) = &query.token {
+            let ids = self.by_token.get(token).into_iter().flat_map(|ids| ids.range((Excluded(after), Unbounded)));
+            return ids.copied().take(limit).collect();
+        }
+        if query.account == AccountFilter::Any {
+            return self.by_id.range((Excluded(after), Unbounded)).map(|(id, _)| *id).take(limit).collect();
+        }
+        let account = query.account.named().cloned();
+        let range = (Excluded((account.clone(), after)), Included((account, u64::MAX)));
+        self.by_account.range(range).map(|(_, id)| *id).take(limit).collect()
+    }
+}
+
+impl FromIterator<Hold> for Holds {
+    fn from_iter<I: IntoIterator<Item = Hold>>(stored: I) -> Self {
+        let mut holds = Self::default();
+        stored.into_iter().for_each(|hold| holds.insert(hold));
+        holds
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_token_cannot_take_all_holds() {
+        let mut holds = Holds::default();
+        let mut fill = |token: &str| {
+            let before = holds.count();
+            while holds.has_room_for(Some(token)) {
+                let (id, time) = (holds.count() as u64, Timestamp::default());
+                holds.insert(Hold { id, made: time, expires: time, account: None, token: Some(token.into()) });
+            }
+            holds.count() - before
+        };
+        assert_eq!([fill("eve"), fill("shop")], [218_750, 27_344]);
+    }
+}

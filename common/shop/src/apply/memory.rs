@@ -1,0 +1,81 @@
+//! A shop that keeps everything in memory, for examples and experiments. A replica uses RocksDB instead.
+
+use std::collections::HashMap;
+
+use serde::de::DeserializeOwned;
+
+use super::{AppliedState, Applier, Store, StoreError};
+use crate::{
+    Command, Order,
+    codec::{self, DecodeError},
+    order::{Decision, StoredOutcome},
+    values::KeyHash,
+};
+
+/// The whole state of a shop. The [introduction of this crate](crate) shows how to use it.
+#[derive(Debug, Default)]
+pub struct MemoryShop {
+    pub state: AppliedState,
+    pub store: MemoryStore,
+    /// How many commands have been applied, which is the log index of the last one.
+    applied: u64,
+}
+
+impl MemoryShop {
+    /// Applies a command as the next log entry. Returns one decision for each of its operations.
+    pub fn apply(&mut self, command: &Command) -> Result<Vec<Decision>, Damaged> {
+        self.applied += 1;
+        let mut applier = Applier::new(&mut self.state, &self.store);
+        let decisions = applier.apply(self.applied, command)?.decisions;
+        let changes = applier.changes;
+        self.store.orders.extend(changes.orders);
+        self.store.outcomes.extend(changes.outcomes);
+        for (key, record) in changes.rows {
+            match record {
+                Some(record) => self.store.rows.insert(key, record),
+                None => self.store.rows.remove(&key),
+            };
+        }
+        Ok(decisions)
+    }
+}
+
+/// The records that earlier commands have written.
+#[derive(Debug, Default)]
+pub struct MemoryStore {
+    orders: HashMap<u64, Vec<u8>>,
+    outcomes: HashMap<KeyHash, StoredOutcome>,
+    rows: HashMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Store for MemoryStore {
+    type Error = Damaged;
+
+    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Damaged> {
+        Ok(keys.iter().map(|key| self.outcomes.get(key).cloned()).collect())
+    }
+
+    fn order(&self, number: u64) -> Result<Option<Order>, Damaged> {
+        decoded(self.orders.get(&number))
+    }
+
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Damaged> {
+        decoded(self.rows.get(key))
+    }
+}
+
+fn decoded<T: DeserializeOwned>(record: Option<&Vec<u8>>) -> Result<Option<T>, Damaged> {
+    let value = record.map(|record| codec::decode(record)).transpose();
+    value.map_err(|error: DecodeError| Damaged(error.to_string()))
+}
+
+/// A record was read as the wrong type, or the state was changed without applying a command.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Damaged(String);
+
+impl StoreError for Damaged {
+    fn damaged(message: String) -> Self {
+        Self(message)
+    }
+}

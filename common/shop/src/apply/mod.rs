@@ -1,0 +1,409 @@
+//! Applies log entries: one outcome for each key, order numbers without gaps, and a digest over all orders.
+//!
+//! The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
+//! map, so all replicas store the same bytes, however the entries were batched.
+
+mod baskets;
+pub mod holds;
+pub mod memory;
+pub mod rows;
+
+use std::{collections::HashMap, fmt};
+
+use foldhash::fast::RandomState;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+pub use self::baskets::decide_without_log;
+use self::holds::Holds;
+use crate::{
+    AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
+    StockChange, StockName, Timestamp, Trade,
+    basket::RejectedLines,
+    codec,
+    digest::{Digest, StocksChecksum},
+    feed::{EventType, OtherEvent, Progress, UnitChange},
+    inventory::{AccountPosition, Balances, decide_listing},
+    order::{Decision, StoredOutcome},
+    values::{KeyHash, NameMap},
+    version::ClusterVersion,
+};
+
+/// The store keeps the digest at each multiple of this order number. The digest at any other number is computed from
+/// the nearest stored one, which replicas do several times a second to compare their orders. This number is part of the
+/// data format.
+pub const DIGEST_EVERY_ORDERS: u64 = 64;
+
+/// Why an operation was not executed.
+#[derive(Debug)]
+enum Failure<E> {
+    Rejected(Rejection),
+    /// Some lines of a basket were rejected.
+    Lines(RejectedLines),
+    Store(E),
+}
+
+impl<E> From<Rejection> for Failure<E> {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
+    }
+}
+
+impl<E: StoreError> From<E> for Failure<E> {
+    fn from(error: E) -> Self {
+        Self::Store(error)
+    }
+}
+
+/// Why a [`Store`] cannot be read.
+pub trait StoreError: fmt::Debug {
+    /// The error for records that contradict each other.
+    fn damaged(message: String) -> Self;
+}
+
+/// Finds what earlier entries have stored. Everything else that apply needs is in [`AppliedState`].
+pub trait Store {
+    type Error: StoreError;
+
+    /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
+    /// together faster than one by one.
+    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Self::Error>;
+
+    fn order(&self, number: u64) -> Result<Option<Order>, Self::Error>;
+
+    /// The record under one of the keys of [`rows`].
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Self::Error>;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Totals {
+    /// The number of orders, which is also the number of the last one.
+    pub orders: u64,
+    /// The digest over the orders 1 to `orders`.
+    pub digest: Digest,
+}
+
+/// The latest time of any event, and the number of the last event before the time fell from there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TimePeak {
+    millis: u64,
+    event: u64,
+}
+
+/// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
+#[derive(Clone, Default)]
+pub struct AppliedState {
+    pub stocks: NameMap<Stock>,
+    /// Of `stocks`.
+    pub checksum: StocksChecksum,
+    pub totals: Totals,
+    pub holds: Holds,
+    /// The id of the newest basket.
+    pub last_basket: u64,
+    /// How many events are not orders.
+    pub other_events: u64,
+    pub time_peak: TimePeak,
+    /// The highest version of all applied entries; 0 before the first one.
+    pub version: ClusterVersion,
+}
+
+impl AppliedState {
+    /// The end of the feed.
+    pub fn progress(&self) -> Progress {
+        Progress { events: self.totals.orders + self.other_events, orders: self.totals.orders }
+    }
+}
+
+impl fmt::Debug for AppliedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AppliedState").field("stocks", &self.stocks.len()).field("totals", &self.totals).finish()
+    }
+}
+
+/// Changes that the store must write together.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// New orders: number and encoded record.
+    pub orders: Vec<(u64, Vec<u8>)>,
+    pub outcomes: HashMap<KeyHash, StoredOutcome, RandomState>,
+    /// The changed stocks of each entry, in name order.
+    pub stocks: Vec<StockName>,
+    /// Records by their keys in [`rows`]. `None` deletes a row.
+    pub rows: HashMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Digests to store, by order number.
+    pub digests: Vec<(u64, Digest)>,
+}
+
+/// The result of one entry.
+#[derive(Debug)]
+pub struct AppliedEntry {
+    /// One decision for each operation, for the proposer.
+    pub decisions: Vec<Decision>,
+    /// One change for each stock that the entry has changed, in name order, for the catalog.
+    pub changed: Vec<StockChange>,
+}
+
+/// Applies entries to the state in memory and collects the changes for the store.
+pub struct Applier<'a, S> {
+    state: &'a mut AppliedState,
+    stored: &'a S,
+    pub changes: Changes,
+    /// The log index of the current entry.
+    index: u64,
+    /// The time of the current entry.
+    time: Timestamp,
+    /// The stocks that the current entry has changed so far, as they were before it.
+    changed: HashMap<StockName, Option<Stock>, RandomState>,
+}
+
+impl<'a, S: Store> Applier<'a, S> {
+    pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
+        let time = Timestamp::from_millis(0);
+        Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::default() }
+    }
+
+    /// The state after the entries that have been applied so far.
+    pub fn state(&self) -> &AppliedState {
+        self.state
+    }
+
+    /// Applies the command of the entry at `index`.
+    ///
+    /// # Errors
+    /// If the store fails. The state in memory is then incomplete and must not be used.
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, S::Error> {
+        self.index = index;
+        self.time = command.time;
+        let previous_event = self.state.progress().events;
+        // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
+        self.state.version = self.state.version.max(command.version);
+        // Sweeps have entries of their own, so that no trade has to wait for more than one of them.
+        if command.operations.is_empty() {
+            self.sweep(command.time)?;
+        }
+        // Quotes and spaces around a key are not part of it.
+        let keys: Vec<IdempotencyKey> =
+            command.operations.iter().map(|operation| operation.key().normalized()).collect();
+        let hashes: Vec<KeyHash> = keys.iter().map(IdempotencyKey::hashed).collect();
+        let stored = self.stored.outcomes(&hashes)?;
+        assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
+        self.changes.outcomes.reserve(stored.len());
+        let mut decisions = Vec::with_capacity(stored.len());
+        for ((operation, key), stored) in command.operations.iter().zip(keys.iter().zip(hashes)).zip(stored) {
+            decisions.push(self.decide_once(operation, key, stored)?);
+        }
+        let mut changed = Vec::with_capacity(self.changed.len());
+        for (name, before) in sorted(&self.changed) {
+            let stock = self.state.stocks[name];
+            self.state.checksum.replace(before.as_ref(), &stock);
+            changed.push(StockChange { previous_version: before.map(|before| before.version), stock });
+        }
+        self.changed.clear();
+        self.changes.stocks.extend(changed.iter().map(|change| change.stock.name));
+        self.note_time(previous_event);
+        Ok(AppliedEntry { decisions, changed })
+    }
+
+    /// Records where the times of events stop rising, for example because the next leader's clock is a little behind.
+    /// The search by time in `feed.rs` needs that. `previous_event` is the last one before this entry.
+    fn note_time(&mut self, previous_event: u64) {
+        let now = TimePeak { millis: self.time.millis(), event: self.state.progress().events };
+        if now.event == previous_event {
+            return;
+        }
+        let peak = self.state.time_peak;
+        let was_rising = peak.event == previous_event;
+        if now.millis > peak.millis || (now.millis == peak.millis && was_rising) {
+            self.state.time_peak = now;
+        } else if was_rising {
+            self.put_row(rows::numbered(rows::TIME_PEAK, peak.millis), &peak.event);
+        }
+    }
+
+    /// Executes an operation unless its key is known. `stored` is what the store has under the key.
+    ///
+    /// Raft alone executes a request at least once: if a leader commits it and crashes, the retry is committed again.
+    /// Stored outcomes make that exactly once (Ongaro's thesis, section 6.3, with keys in place of sessions).
+    fn decide_once(
+        &mut self,
+        operation: &Operation,
+        (key, hash): (&IdempotencyKey, KeyHash),
+        stored: Option<StoredOutcome>,
+    ) -> Result<Decision, S::Error> {
+        // The store lacks the newest outcomes, such as those of earlier operations in this entry.
+        let known = self.changes.outcomes.get(&hash).cloned().or(stored);
+        match known {
+            Some(known) => Ok(known.repeated_by(operation)),
+            // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
+            // told that it has failed.
+            None => {
+                let decision = match self.execute(key, operation) {
+                    Ok(decision) => decision,
+                    Err(Failure::Rejected(rejection)) => Decision::Fresh(Outcome::Rejected(rejection)),
+                    Err(Failure::Lines(lines)) => {
+                        self.put_row(rows::rejected(key), &lines);
+                        Decision::BasketRejected(lines)
+                    }
+                    Err(Failure::Store(fault)) => return Err(fault),
+                };
+                let Some(outcome) = decision.outcome() else { return Ok(decision) };
+                let fingerprint = operation.fingerprint();
+                self.changes.outcomes.insert(hash, StoredOutcome { fingerprint, log_index: self.index, outcome });
+                Ok(decision)
+            }
+        }
+    }
+
+    /// Nothing is rolled back after a rejection, so each operation must finish its checks before its first change.
+    fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Failure<S::Error>> {
+        match operation {
+            Operation::Trade(trade) => self.trade(key, trade),
+            Operation::Listing(listing) => Ok(self.listing(key, listing)?),
+            Operation::Basket(basket) => self.basket(key, basket),
+            Operation::OnBasket(request) => self.on_basket(key, request),
+            Operation::Return(request) => self.return_order(key, request),
+        }
+    }
+
+    fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Failure<S::Error>> {
+        let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
+        let after = before.trade(trade)?;
+        self.put_balances(after, trade.account.as_ref());
+        let number = self.state.totals.orders + 1;
+        let price = trade.price.unwrap_or(after.stock.price);
+        let order = Order::of_trade(trade, key.clone(), number, after.stock.version, price, self.time);
+        Ok(self.put_order(&Order { log_index: self.index, other_events: self.state.other_events, ..order }))
+    }
+
+    fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {
+        let before = self.state.stocks.get(&listing.name);
+        let stock = decide_listing(before, self.state.stocks.len(), listing)?;
+        let on_hand = stock.on_hand.cast_signed() - before.map_or(0, |stock| stock.on_hand).cast_signed();
+        self.put_stock(stock);
+        let event = self.next_event(
+            EventType::StockChanged,
+            Some(key),
+            vec![UnitChange { name: stock.name, on_hand, held: 0 }],
+        );
+        self.put_event(&OtherEvent { reference: listing.reference.clone(), stock: Some(stock), ..event });
+        Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version, shortfall: stock.shortfall() }))
+    }
+
+    /// `key` is that of the request, if there was one.
+    fn next_event(&self, kind: EventType, key: Option<&IdempotencyKey>, changes: Vec<UnitChange>) -> OtherEvent {
+        let Progress { events, orders } = self.state.progress();
+        OtherEvent {
+            progress: Progress { events: events + 1, orders },
+            kind,
+            time: self.time,
+            token: key.and_then(IdempotencyKey::scope).map(str::to_owned),
+            reference: None,
+            account: None,
+            basket: None,
+            expires: None,
+            stock: None,
+            changes,
+        }
+    }
+
+    fn put_event(&mut self, event: &OtherEvent) {
+        self.state.other_events += 1;
+        assert_eq!(event.progress, self.state.progress(), "event numbers have no gaps");
+        self.put_row(rows::numbered(rows::EVENT, event.progress.events), event);
+    }
+
+    /// `None` if the stock has never been listed.
+    fn balances(&self, name: &StockName, account: Option<&AccountId>) -> Result<Option<Balances>, S::Error> {
+        let Some(&stock) = self.state.stocks.get(name) else { return Ok(None) };
+        let position = match account {
+            Some(account) => Some(self.row(&rows::position(account, name))?.unwrap_or_default()),
+            None => None,
+        };
+        Ok(Some(Balances { stock, position }))
+    }
+
+    fn put_balances(&mut self, Balances { stock, position }: Balances, account: Option<&AccountId>) {
+        self.put_stock(stock);
+        if let (Some(account), Some(position)) = (account, position) {
+            let record = if position == AccountPosition::default() { None } else { Some(codec::encode(&position)) };
+            self.changes.rows.insert(rows::position(account, &stock.name), record);
+        }
+    }
+
+    /// Like [`Store::row`], and sees the changes that are not written yet.
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, S::Error> {
+        match self.changes.rows.get(key) {
+            Some(record) => Ok(record.as_ref().map(|record| codec::decode(record).expect("it was encoded here"))),
+            None => self.stored.row(key),
+        }
+    }
+
+    fn put_row(&mut self, key: Vec<u8>, value: &impl Serialize) {
+        self.changes.rows.insert(key, Some(codec::encode(value)));
+    }
+
+    /// Like [`Store::order`], and sees the orders that are not written yet.
+    fn order(&self, number: u64) -> Result<Option<Order>, S::Error> {
+        match self.changes.orders.binary_search_by_key(&number, |(number, _)| *number) {
+            Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].1).expect("it was encoded here"))),
+            Err(_) => self.stored.order(number),
+        }
+    }
+
+    /// The next order of a basket or a return, to which the caller adds the client's fields. `stock` is as it is after
+    /// that order. Only accepted trades take a number, so there are no gaps.
+    fn next_order(&self, key: &IdempotencyKey, stock: &Stock, side: Side, quantity: Quantity) -> Order {
+        Order {
+            number: self.state.totals.orders + 1,
+            key: key.clone(),
+            name: stock.name,
+            side,
+            legacy_side: None,
+            quantity,
+            price: stock.price,
+            stock_version: stock.version,
+            log_index: self.index,
+            time: self.time,
+            reference: None,
+            account: None,
+            basket: None,
+            returns: None,
+            restock: true,
+            other_events: self.state.other_events,
+        }
+    }
+
+    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
+    fn put_stock(&mut self, stock: Stock) {
+        let current = self.state.stocks.get_mut(&stock.name);
+        let previous_version = current.as_ref().map_or(0, |current| current.version);
+        assert_eq!(stock.version, previous_version + 1, "each change raises the version by one");
+        assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
+        // The catalog and the checksum need the stock from before the entry, and the one from after it.
+        self.changed.entry(stock.name).or_insert_with(|| current.as_deref().copied());
+        match current {
+            Some(current) => *current = stock,
+            None => self.state.stocks.insert(stock.name, stock),
+        }
+    }
+
+    /// The only way to add an order.
+    fn put_order(&mut self, order: &Order) -> Decision {
+        assert_eq!(order.number, self.state.totals.orders + 1, "order numbers have no gaps");
+        let record = codec::encode(order);
+        let digest = self.state.totals.digest.extended_by_record(&record);
+        self.state.totals = Totals { orders: order.number, digest };
+        if order.number.is_multiple_of(DIGEST_EVERY_ORDERS) {
+            self.changes.digests.push((order.number, digest));
+        }
+        self.changes.orders.push((order.number, record));
+        let Order { number, stock_version, price, time, .. } = *order;
+        Decision::Ordered { number, stock_version, price, time }
+    }
+}
+
+/// The entries of a map in the order of their keys, which is the same on every replica, and the fastest for RocksDB.
+pub fn sorted<K: Ord, V, S>(map: &HashMap<K, V, S>) -> impl Iterator<Item = (&K, &V)> {
+    let mut entries: Vec<_> = map.iter().collect();
+    entries.sort_unstable_by_key(|(key, _)| *key);
+    entries.into_iter()
+}

@@ -1,0 +1,65 @@
+//! Baskets as replicas store them (ADR 0019).
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    inventory::Rejection,
+    values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
+};
+
+/// An accepted basket. Only a held one can change, until its hold ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Basket {
+    /// Rises from 1. A restore skips ids, so that none names two baskets.
+    pub id: u64,
+    /// The key of the request that made it. Its scope names the token that owns the basket.
+    pub key: IdempotencyKey,
+    pub state: BasketState,
+    pub lines: Vec<PricedLine>,
+    pub account: Option<AccountId>,
+    pub reference: Option<Reference>,
+    /// When it was made.
+    pub time: Timestamp,
+    /// The deadline, if it was made as a hold.
+    pub expires: Option<Timestamp>,
+    /// The order number of the first line, once it is confirmed. The other lines have the following numbers.
+    pub first_order: Option<u64>,
+}
+
+/// The state of a basket. All but `held` are final.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BasketState {
+    Held,
+    Confirmed,
+    Cancelled,
+    Expired,
+}
+
+/// A line of an accepted basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PricedLine {
+    pub name: StockName,
+    pub side: Side,
+    pub quantity: Quantity,
+    /// The price per unit when these units were bought or first held.
+    pub price: Cents,
+    /// A manager has set the price, so it belongs to this line and not to its units.
+    pub has_own_price: bool,
+}
+
+impl Basket {
+    /// Buys minus sells.
+    pub fn total(&self) -> Total {
+        let amount = |line: &PricedLine| {
+            let amount = i128::from(line.price.get()) * i128::from(line.quantity.get());
+            if line.side == Side::Buy { amount } else { -amount }
+        };
+        Total(self.lines.iter().map(amount).sum())
+    }
+}
+
+/// The lines that made a basket fail, by their position from 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedLines(pub Vec<(usize, Rejection)>);

@@ -1,0 +1,44 @@
+//! Selects orders, events and holds by their owner.
+
+use serde::{Deserialize, Serialize};
+
+use crate::values::AccountId;
+
+/// Whose orders, events or holds a query finds.
+///
+/// The leader applies the filter before it cuts a page. If a frontend left items out afterwards, the cursor of the page
+/// would reveal them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountFilter {
+    #[default]
+    Any,
+    /// Only those that belong to no account.
+    NoAccount,
+    Account(AccountId),
+}
+
+impl AccountFilter {
+    pub fn matches(&self, account: Option<&AccountId>) -> bool {
+        *self == Self::Any || self.named() == account
+    }
+
+    pub fn named(&self) -> Option<&AccountId> {
+        if let Self::Account(account) = self { Some(account) } else { None }
+    }
+}
+
+impl From<Option<AccountId>> for AccountFilter {
+    fn from(named: Option<AccountId>) -> Self {
+        named.map_or(Self::Any, Self::Account)
+    }
+}
+
+/// Up to `limit` held baskets with ids above `after`. A page ends early when its baskets have many lines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenHolds {
+    /// The name of the token that made them. If it is given, the account is ignored.
+    pub token: Option<String>,
+    pub account: AccountFilter,
+    pub after: u64,
+    pub limit: usize,
+}

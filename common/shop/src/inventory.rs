@@ -1,0 +1,384 @@
+//! The trade rule: decides whether a trade happens and computes the new state of the stock.
+//!
+//! Invariant: for every stock, `on_hand` and `held` are the sums of its changes in the feed.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    limits::{BASKET_LINES_MAX, HOLDS_MAX, STOCK_QUANTITY_MAX, STOCKS_MAX},
+    operation::{Line, Listing, ListingChange, QuantityChange, Sellers, Trade, Update},
+    values::{Cents, Quantity, Side, StockName},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stock {
+    pub name: StockName,
+    /// The price per unit.
+    pub price: Cents,
+    /// The units that exist and are not sold. Held units count; sold ones do not, even if they are not shipped yet.
+    pub on_hand: u64,
+    /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
+    pub trade_volume: u64,
+    /// 1 when first listed, plus one for each order, each listing change, and each line that is held or released.
+    /// It goes on after a removal.
+    pub version: u64,
+    /// Sells and managers cannot raise `on_hand` above this; returns can. `None` stands for [`STOCK_QUANTITY_MAX`].
+    pub max_quantity: Option<u64>,
+    pub is_removed: bool,
+    /// What open holds have reserved. After a count, it can exceed `on_hand`.
+    pub held: u64,
+    pub sellers: Sellers,
+    /// The most that one account may own and hold together.
+    pub max_per_account: Option<u64>,
+    /// A closed stock takes no buys, sells or new holds.
+    pub is_open: bool,
+    /// The version at which a manager last set or changed `on_hand`.
+    pub counted_version: u64,
+}
+
+/// What one account has of one stock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountPosition {
+    /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
+    pub quantity: i64,
+    pub held: u64,
+}
+
+impl Stock {
+    /// A stock without rules, as it is when it is first listed.
+    pub fn new(name: StockName, price: Cents, on_hand: u64) -> Self {
+        Self {
+            name,
+            price,
+            on_hand,
+            is_open: true,
+            counted_version: 1,
+            trade_volume: 0,
+            version: 1,
+            max_quantity: None,
+            is_removed: false,
+            held: 0,
+            sellers: Sellers::Anyone,
+            max_per_account: None,
+        }
+    }
+
+    /// What can be bought now.
+    pub fn quantity(&self) -> u64 {
+        self.on_hand.saturating_sub(self.held)
+    }
+
+    /// The units that are held but do not exist.
+    pub fn shortfall(&self) -> u64 {
+        self.held.saturating_sub(self.on_hand)
+    }
+
+    /// Rejects a stock that has more than its maximum.
+    fn check_maximum(&self) -> Result<(), Rejection> {
+        let max = self.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
+        if self.on_hand > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
+    }
+
+    fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
+        match required {
+            Some(version) if version != self.version => Err(Rejection::StockChanged { version: self.version }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether clients find the stock. A removed one keeps its record, so that no version is used again when it is listed
+    /// again.
+    pub fn is_listed(&self) -> bool {
+        !self.is_removed
+    }
+}
+
+/// The new state of a stock after one or more operations. The leader publishes these to the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StockChange {
+    /// The stock's version before the operations; `None` if it had never been listed.
+    pub previous_version: Option<u64>,
+    pub stock: Stock,
+}
+
+impl StockChange {
+    /// Combines changes that are in log order into one for each stock, sorted by name.
+    pub fn merge(changes: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut merged: Vec<Self> = changes.into_iter().collect();
+        // The sort is stable, and fast because the changes of each entry are sorted already.
+        merged.sort_by_key(|change| change.stock.name);
+        merged.dedup_by(|later, first| {
+            // The first change of a stock gives the previous version, and the last one the new state.
+            let is_same = later.stock.name == first.stock.name;
+            if is_same {
+                first.stock = later.stock;
+            }
+            is_same
+        });
+        merged
+    }
+}
+
+/// Why an operation was rejected. Retries with the same key get the same rejection. Add new
+/// variants at the end, because their position is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Rejection {
+    #[error("stock not found")]
+    StockNotFound,
+    #[error("insufficient quantity: {available} available")]
+    InsufficientQuantity { available: u64 },
+    /// The quantity would exceed the stock's maximum.
+    #[error("quantity limit exceeded: the maximum is {max}")]
+    QuantityLimit { max: u64 },
+    #[error("the stock is already listed; change its price or quantity instead")]
+    AlreadyListed,
+    #[error("cannot list another stock: the limit is {STOCKS_MAX} stocks")]
+    TooManyStocks,
+    /// The price is worse for the client than the trade's limit.
+    #[error("limit price not met: the current price is {price}")]
+    PriceLimit { price: Cents },
+    #[error("the stock has changed: its version is {version}")]
+    StockChanged { version: u64 },
+    #[error("this stock has rules for accounts; name the account that trades")]
+    AccountRequired,
+    #[error("limit per account exceeded: it allows {available} more")]
+    AccountLimit { available: u64 },
+    #[error("insufficient position: the account owns {available}")]
+    InsufficientPosition { available: u64 },
+    #[error("clients cannot sell this stock; return the order instead")]
+    SellingDisabled,
+    #[error("cannot remove the stock: holds reserve {held} of it; cancel them, or wait until they end")]
+    StockHeld { held: u64 },
+    #[error(
+        "cannot hold another basket: this client has its share of the {HOLDS_MAX} open holds; try later with a new key"
+    )]
+    TooManyHolds,
+    #[error("basket not found")]
+    BasketNotFound,
+    #[error("the hold has expired, and nothing was bought; make a new basket")]
+    HoldExpired,
+    #[error("the basket was cancelled, and nothing was bought; make a new basket")]
+    BasketCancelled,
+    #[error("the basket is confirmed; return its orders instead")]
+    BasketConfirmed,
+    #[error("order not found")]
+    OrderNotFound,
+    #[error("return limit exceeded: {available} of this order can still be returned")]
+    ReturnLimit { available: u64 },
+    #[error("cannot return a sell; name the number of a buy")]
+    NotABuy,
+    #[error("only the token that made this basket or order, or one with the scope 'admin', can change it")]
+    OtherToken,
+    #[error("the stock is closed")]
+    StockClosed,
+    #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
+    TooManyLines,
+    #[error("the basket has another total than the one that you named; read it again")]
+    BasketChanged,
+}
+
+/// The ways in which units move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Movement {
+    /// From the shelf to the account for a buy, and back for a sell or a return.
+    Trade(Side),
+    /// From the account, but not to the shelf.
+    Discard,
+    /// Reserves units on the shelf.
+    Hold,
+    /// Reserved units go to the account.
+    Confirm,
+    /// Ends a reservation.
+    Release,
+}
+
+/// A stock, and the position in it of the account that trades, if there is one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Balances {
+    pub stock: Stock,
+    pub position: Option<AccountPosition>,
+}
+
+impl Balances {
+    /// Decides a trade, and returns the balances after it.
+    pub fn trade(self, trade: &Trade) -> Result<Self, Rejection> {
+        self.check_listed()?;
+        self.stock.check_version(trade.stock_version)?;
+        self.check(&trade.line())?;
+        Ok(self.moved(Movement::Trade(trade.side), trade.quantity))
+    }
+
+    /// The rule for every buy, sell and hold.
+    pub fn check(&self, line: &Line) -> Result<(), Rejection> {
+        let stock = &self.stock;
+        let quantity = line.quantity.get();
+        self.check_listed()?;
+        if !stock.is_open {
+            return Err(Rejection::StockClosed);
+        }
+        if self.position.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
+            return Err(Rejection::AccountRequired);
+        }
+        line.check_limit(line.price.unwrap_or(stock.price))?;
+        match line.side {
+            Side::Buy => self.check_buy(quantity),
+            Side::Sell if stock.sellers == Sellers::Nobody => Err(Rejection::SellingDisabled),
+            Side::Sell => {
+                self.check_owned(quantity)?;
+                Stock { on_hand: stock.on_hand.saturating_add(quantity), ..*stock }.check_maximum()
+            }
+        }
+    }
+
+    fn check_listed(&self) -> Result<(), Rejection> {
+        if self.stock.is_listed() { Ok(()) } else { Err(Rejection::StockNotFound) }
+    }
+
+    fn check_buy(&self, quantity: u64) -> Result<(), Rejection> {
+        if let (Some(max), Some(position)) = (self.stock.max_per_account, self.position) {
+            // Held units count. Otherwise an account could hold its limit many times, and confirm all of these holds.
+            let available = max.saturating_sub_signed(position.quantity).saturating_sub(position.held);
+            if quantity > available {
+                return Err(Rejection::AccountLimit { available });
+            }
+        }
+        if quantity > self.stock.quantity() {
+            return Err(Rejection::InsufficientQuantity { available: self.stock.quantity() });
+        }
+        Ok(())
+    }
+
+    /// What a sell and a return have in common. Without the check of the position, an owner could sell a ticket and also
+    /// return it, which would make two of one.
+    fn check_owned(&self, quantity: u64) -> Result<(), Rejection> {
+        if let Some(position) = self.position
+            && self.stock.sellers != Sellers::Anyone
+        {
+            let available = u64::try_from(position.quantity).unwrap_or(0);
+            if quantity > available {
+                return Err(Rejection::InsufficientPosition { available });
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides a return. No rule of the stock stops a refund. Also returns whether the units are on the shelf again.
+    pub fn take_back(self, quantity: Quantity, restock: bool) -> Result<(Self, bool), Rejection> {
+        self.check_owned(quantity.get())?;
+        let restock = restock && self.stock.is_listed() && self.stock.on_hand + quantity.get() <= STOCK_QUANTITY_MAX;
+        Ok((self.moved(if restock { Movement::Trade(Side::Sell) } else { Movement::Discard }, quantity), restock))
+    }
+
+    /// Decides the confirmation of held units. It fails only if a count has left too few: then the first one gets them.
+    pub fn confirm(self, quantity: Quantity) -> Result<Self, Rejection> {
+        if quantity.get() > self.stock.on_hand {
+            return Err(Rejection::InsufficientQuantity { available: self.stock.on_hand });
+        }
+        Ok(self.moved(Movement::Confirm, quantity))
+    }
+
+    /// Moves units without asking any rule.
+    ///
+    /// # Panics
+    /// If the shelf or the holds have fewer units than leave them.
+    #[must_use]
+    pub fn moved(mut self, movement: Movement, quantity: Quantity) -> Self {
+        let units = quantity.get().cast_signed();
+        let (on_hand, held, owned) = match movement {
+            Movement::Trade(Side::Buy) => (-units, 0, units),
+            Movement::Trade(Side::Sell) => (units, 0, -units),
+            Movement::Discard => (0, 0, -units),
+            Movement::Hold => (0, units, 0),
+            Movement::Confirm => (-units, -units, units),
+            Movement::Release => (0, -units, 0),
+        };
+        let stock = &mut self.stock;
+        stock.on_hand = stock.on_hand.strict_add_signed(on_hand);
+        stock.held = stock.held.strict_add_signed(held);
+        // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
+        stock.trade_volume = stock.trade_volume.saturating_add(owned.unsigned_abs()).min(STOCK_QUANTITY_MAX);
+        stock.version += 1;
+        if let Some(position) = &mut self.position {
+            position.quantity = position.quantity.saturating_add(owned);
+            position.held = position.held.strict_add_signed(held);
+            assert!(position.held <= stock.held, "the holds of an account are among those of the stock");
+        }
+        self
+    }
+}
+
+impl Line {
+    /// Rejects a price that is worse than the limit.
+    pub fn check_limit(&self, price: Cents) -> Result<(), Rejection> {
+        let is_worse = |limit: Cents| if self.side == Side::Buy { price > limit } else { price < limit };
+        if self.limit_price.is_some_and(is_worse) { Err(Rejection::PriceLimit { price }) } else { Ok(()) }
+    }
+}
+
+/// Decides a trade without an account, and returns the new state of the stock.
+pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
+    let stock = *stock.ok_or(Rejection::StockNotFound)?;
+    Ok(Balances { stock, position: None }.trade(trade)?.stock)
+}
+
+/// Decides a listing change and returns the new state of the stock. `records` is the number of stocks, including removed
+/// ones.
+pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
+    let listed = stock.copied().filter(Stock::is_listed).ok_or(Rejection::StockNotFound);
+    let new = |price, quantity| match stock {
+        Some(stock) if stock.is_listed() => Err(Rejection::AlreadyListed),
+        Some(removed) => Ok(Stock { trade_volume: removed.trade_volume, ..Stock::new(listing.name, price, quantity) }),
+        None if records >= STOCKS_MAX => Err(Rejection::TooManyStocks),
+        None => Ok(Stock::new(listing.name, price, quantity)),
+    };
+    let changed = match listing.change {
+        ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
+            Stock { max_quantity, sellers, max_per_account, ..new(price, quantity)? }
+        }
+        ListingChange::Reprice { price } => Stock { price, ..listed? },
+        ListingChange::Restock { quantity } => Stock { on_hand: listed?.on_hand.saturating_add(quantity), ..listed? },
+        ListingChange::Update(update) => updated(listed?, update)?,
+        ListingChange::Remove => match listed?.held {
+            0 => Stock { on_hand: 0, max_quantity: None, is_removed: true, ..listed? },
+            held => return Err(Rejection::StockHeld { held }),
+        },
+    };
+    // After returns, a stock can be above its maximum. That stops only changes that make it worse.
+    if stock.is_none_or(|before| changed.on_hand > before.on_hand || changed.max_quantity != before.max_quantity) {
+        changed.check_maximum()?;
+    }
+    let version = stock.map_or(0, |stock| stock.version) + 1;
+    let keeps_units =
+        matches!(listing.change, ListingChange::Reprice { .. } | ListingChange::Update(Update { quantity: None, .. }));
+    Ok(Stock { version, counted_version: if keeps_units { changed.counted_version } else { version }, ..changed })
+}
+
+fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
+    stock.check_version(update.version)?;
+    let on_hand = match update.quantity {
+        None => stock.on_hand,
+        // That must not make up the units of a shortfall.
+        Some(QuantityChange::Available(0)) => stock.on_hand.min(stock.held),
+        Some(QuantityChange::Available(quantity)) => quantity.saturating_add(stock.held),
+        Some(QuantityChange::Count { on_hand, since: None }) => on_hand,
+        Some(QuantityChange::Count { on_hand, since: Some(since) }) => {
+            // Two imports of one count would otherwise both add their difference.
+            if !(stock.counted_version..=stock.version).contains(&since.version) {
+                return Err(Rejection::StockChanged { version: stock.version });
+            }
+            on_hand.saturating_add(stock.on_hand).saturating_sub(since.on_hand)
+        }
+        Some(QuantityChange::Lower(by)) => {
+            stock.on_hand.checked_sub(by).ok_or(Rejection::InsufficientQuantity { available: stock.on_hand })?
+        }
+    };
+    Ok(Stock {
+        on_hand,
+        is_open: update.open.unwrap_or(stock.is_open),
+        price: update.price.unwrap_or(stock.price),
+        max_quantity: update.max_quantity.unwrap_or(stock.max_quantity),
+        sellers: update.sellers.unwrap_or(stock.sellers),
+        max_per_account: update.max_per_account.unwrap_or(stock.max_per_account),
+        ..stock
+    })
+}

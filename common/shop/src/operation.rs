@@ -1,0 +1,458 @@
+//! The operations in the Raft log, as clients requested them. `CONTRIBUTING.md` shows how to add one.
+
+use std::{collections::BTreeSet, fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    codec,
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLD_SECONDS_MAX},
+    values::{AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp, Total},
+    version::{self, ClusterVersion},
+};
+
+/// The content of one log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The entry raises the cluster to this version, if it is not there yet.
+    pub version: ClusterVersion,
+    /// When the leader received the operations.
+    pub time: Timestamp,
+    /// Decided in order, each on its own. An entry without operations ends the holds that have expired.
+    pub operations: Vec<Operation>,
+}
+
+impl Command {
+    /// A command of the newest version, with the earliest time.
+    pub fn new(operations: Vec<impl Into<Operation>>) -> Self {
+        let operations = operations.into_iter().map(Into::into).collect();
+        Self { version: version::NEWEST, time: Timestamp::from_millis(0), operations }
+    }
+}
+
+/// A change of the replicated state. Add new variants at the end, because their position is their code in the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Operation {
+    Trade(Trade),
+    Listing(Listing),
+    Basket(NewBasket),
+    OnBasket(BasketRequest),
+    Return(Return),
+}
+
+impl Operation {
+    /// All operations share one key space.
+    pub fn key(&self) -> &IdempotencyKey {
+        match self {
+            Self::Trade(trade) => &trade.key,
+            Self::Listing(listing) => &listing.key,
+            Self::Basket(basket) => &basket.key,
+            Self::OnBasket(request) => &request.key,
+            Self::Return(request) => &request.key,
+        }
+    }
+
+    /// Tells a retry from another request with the same key. It covers what the client sent, and nothing that the service
+    /// has added. It is stored, so it must never change for a given request.
+    pub fn fingerprint(&self) -> u64 {
+        match self {
+            Self::Trade(trade) => trade.fingerprint(),
+            Self::Listing(Listing { key: _, name, change, reference }) => fingerprint(1, &(name, change, reference)),
+            Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
+                let sent_account = if *is_account_implied { &None } else { account };
+                fingerprint(2, &(lines, sent_account, reference, hold_seconds))
+            }
+            // The frontend adds the other fields, and they can differ in a retry.
+            Self::OnBasket(BasketRequest { id, action, .. }) => fingerprint(3, &(id, action)),
+            Self::Return(Return { number, quantity, restock, .. }) => fingerprint(4, &(number, quantity, restock)),
+        }
+    }
+
+    /// The cluster version from which every replica can apply this operation. Until then, it fails with `upgrading`.
+    pub fn min_version(&self) -> ClusterVersion {
+        // No wildcards: whoever adds a variant must choose its version.
+        match self {
+            Self::Trade(_) | Self::Listing(_) | Self::Basket(_) | Self::OnBasket(_) | Self::Return(_) => 1,
+        }
+    }
+
+    /// The leader proposes only operations that pass, because apply relies on it.
+    ///
+    /// # Errors
+    /// If a number of lines or a duration is out of range, or a hold contains a sell.
+    pub fn validate(&self) -> Result<(), InvalidValue> {
+        match self {
+            Self::Basket(basket) => {
+                validate_lines(&basket.lines, basket.hold_seconds.is_some()).and(validate_seconds(basket.hold_seconds))
+            }
+            Self::OnBasket(request) => request.action.validate(),
+            Self::Trade(_) | Self::Listing(_) | Self::Return(_) => Ok(()),
+        }
+    }
+
+    /// The work of applying it, as a number of trades; at least 1. Queues and log entries are bounded by it.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Trade(_) | Self::Listing(_) | Self::Return(_) => 1,
+            Self::Basket(basket) => basket.lines.len().max(1),
+            Self::OnBasket(request) => usize::from(request.lines_max()) + request.action.line_count(),
+        }
+    }
+}
+
+impl From<Trade> for Operation {
+    fn from(trade: Trade) -> Self {
+        Self::Trade(trade)
+    }
+}
+
+impl From<Listing> for Operation {
+    fn from(listing: Listing) -> Self {
+        Self::Listing(listing)
+    }
+}
+
+/// A trade with its idempotency key. [`bazaar_protocol::api::KeyedTradeBody`] describes the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trade {
+    pub key: IdempotencyKey,
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    pub limit_price: Option<Cents>,
+    pub price: Option<Cents>,
+    pub stock_version: Option<u64>,
+    pub reference: Option<Reference>,
+    pub account: Option<AccountId>,
+    /// The client has not named the account; its token is bound to it.
+    pub is_account_implied: bool,
+    /// See [`crate::Order::legacy_side`].
+    pub legacy_side: Option<Box<str>>,
+}
+
+impl Trade {
+    /// A trade at any price.
+    pub fn new(key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) -> Self {
+        Self {
+            key,
+            name,
+            side,
+            quantity,
+            limit_price: None,
+            price: None,
+            stock_version: None,
+            reference: None,
+            account: None,
+            is_account_implied: false,
+            legacy_side: None,
+        }
+    }
+
+    pub fn line(&self) -> Line {
+        Line {
+            name: self.name,
+            side: self.side,
+            quantity: self.quantity,
+            limit_price: self.limit_price,
+            price: self.price,
+        }
+    }
+
+    /// See [`Operation::fingerprint`].
+    pub fn fingerprint(&self) -> u64 {
+        let Self {
+            key: _,
+            name,
+            side,
+            quantity,
+            limit_price,
+            price,
+            stock_version,
+            reference,
+            account,
+            is_account_implied,
+            legacy_side: _,
+        } = self;
+        // Only what the client has sent counts. Its token may be bound to another account before a retry.
+        let account = if *is_account_implied { &None } else { account };
+        fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
+    }
+}
+
+/// A buy or a sell in a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Line {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock.
+    pub price: Option<Cents>,
+}
+
+/// Trades that happen together or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewBasket {
+    pub key: IdempotencyKey,
+    pub lines: Vec<Line>,
+    pub account: Option<AccountId>,
+    /// See [`Trade::is_account_implied`].
+    pub is_account_implied: bool,
+    pub reference: Option<Reference>,
+    /// Reserves quantities and prices for this long, instead of making orders at once.
+    pub hold_seconds: Option<u32>,
+}
+
+fn validate_count(count: usize) -> Result<(), InvalidValue> {
+    if (1..=BASKET_LINES_MAX).contains(&count) {
+        return Ok(());
+    }
+    Err(InvalidValue(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")))
+}
+
+fn validate_lines(lines: &[Line], is_held: bool) -> Result<(), InvalidValue> {
+    validate_count(lines.len())?;
+    match lines.iter().position(|line| is_held && line.side == Side::Sell) {
+        Some(index) => Err(InvalidValue(format!("lines[{index}]: only buys can be held; sell in another basket"))),
+        None => Ok(()),
+    }
+}
+
+fn validate_seconds(hold_seconds: Option<u32>) -> Result<(), InvalidValue> {
+    match hold_seconds.filter(|seconds| !(1..=HOLD_SECONDS_MAX).contains(seconds)) {
+        Some(seconds) => Err(InvalidValue(format!("hold_seconds: expected 1 to {HOLD_SECONDS_MAX}, got {seconds}"))),
+        None => Ok(()),
+    }
+}
+
+/// A request about an existing basket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BasketRequest {
+    pub key: IdempotencyKey,
+    /// The id of the basket.
+    pub id: u64,
+    pub action: BasketAction,
+    pub actor: Actor,
+    /// The number of lines in the basket, if an earlier attempt has shown that it has more than usual.
+    pub lines: Option<u16>,
+}
+
+impl BasketRequest {
+    /// The largest basket for which queues and log entries have made room. Apply does not read a larger one.
+    pub fn lines_max(&self) -> u16 {
+        self.lines.unwrap_or(0).max(BASKET_LINES_USUAL)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BasketAction {
+    /// With a total, only if the basket has it.
+    Confirm {
+        total: Option<Total>,
+    },
+    Cancel,
+    /// Gives a hold other lines, a deadline that counts from now, or both.
+    Change {
+        lines: Option<Vec<Line>>,
+        hold_seconds: Option<u32>,
+    },
+    /// Returns these lines of a confirmed basket, all or none. Without lines, all that is left of its buys.
+    Return {
+        lines: Option<Vec<ReturnedLine>>,
+        restock: bool,
+    },
+}
+
+/// Units of one line of a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReturnedLine {
+    /// The index in the basket's `lines`, from 0.
+    #[schema(maximum = 2047)]
+    pub index: usize,
+    pub quantity: Quantity,
+}
+
+impl BasketAction {
+    /// As in the command line.
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Self::Confirm { .. } => "confirm",
+            Self::Cancel => "cancel",
+            Self::Change { .. } => "change",
+            Self::Return { .. } => "return",
+        }
+    }
+
+    /// The number of lines in the request.
+    pub fn line_count(&self) -> usize {
+        match self {
+            Self::Confirm { .. } | Self::Cancel => 0,
+            Self::Change { lines, .. } => lines.as_ref().map_or(0, Vec::len),
+            Self::Return { lines, .. } => lines.as_ref().map_or(0, Vec::len),
+        }
+    }
+
+    /// See [`Operation::validate`].
+    pub fn validate(&self) -> Result<(), InvalidValue> {
+        match self {
+            Self::Confirm { .. } | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
+            Self::Change { lines: None, hold_seconds: None } => {
+                Err(InvalidValue("send lines, hold_seconds or both".into()))
+            }
+            Self::Change { lines, hold_seconds } => {
+                lines.iter().try_for_each(|lines| validate_lines(lines, true)).and(validate_seconds(*hold_seconds))
+            }
+            Self::Return { lines: Some(lines), .. } => {
+                validate_count(lines.len())?;
+                let mut seen = BTreeSet::new();
+                match lines.iter().find(|line| !seen.insert(line.index)) {
+                    Some(line) => Err(InvalidValue(format!("lines: the index {} appears twice", line.index))),
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+}
+
+/// A request to sell units of a buy back at its price.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Return {
+    pub key: IdempotencyKey,
+    /// The number of the order.
+    pub number: u64,
+    /// `None` returns all that is left of the order.
+    pub quantity: Option<Quantity>,
+    /// Whether the units can be sold again.
+    pub restock: bool,
+    pub actor: Actor,
+}
+
+/// Which baskets and orders the sender of a request may change. The scope of the request's key names its token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Actor {
+    /// All of them. Without tokens, everyone is an administrator.
+    Admin,
+    /// Those that were made with the same token.
+    Token,
+    /// Like [`Self::Token`], and those of other accounts are not found.
+    Bound(AccountId),
+}
+
+/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. `nobody` still allows returns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Sellers {
+    #[default]
+    Anyone,
+    Owners,
+    Nobody,
+}
+
+impl fmt::Display for Sellers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Sellers {
+    type Err = InvalidValue;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let found = [Self::Anyone, Self::Owners, Self::Nobody].into_iter().find(|one| one.to_string() == text);
+        found.ok_or_else(|| InvalidValue("sellers must be 'anyone', 'owners' or 'nobody'".into()))
+    }
+}
+
+/// A request to list, change or remove a stock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// Ensures that the change happens at most once. Listings and trades share one key space.
+    pub key: IdempotencyKey,
+    pub name: StockName,
+    pub change: ListingChange,
+    /// The manager's own text, for the feed.
+    pub reference: Option<Reference>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListingChange {
+    List {
+        price: Cents,
+        quantity: u64,
+        /// Sells that exceed it are rejected.
+        max_quantity: Option<u64>,
+        sellers: Sellers,
+        max_per_account: Option<u64>,
+    },
+    Reprice {
+        price: Cents,
+    },
+    /// Adds to the units on hand.
+    Restock {
+        quantity: u64,
+    },
+    /// Takes the remaining quantity off the market. The stock is not found until it is listed again.
+    Remove,
+    Update(Update),
+}
+
+impl ListingChange {
+    /// Lists a stock without limits or rules.
+    pub fn list(price: Cents, quantity: u64) -> Self {
+        Self::List { price, quantity, max_quantity: None, sellers: Sellers::Anyone, max_per_account: None }
+    }
+}
+
+/// Changes several fields of a stock in one step. `None` keeps a field, and `Some(None)` removes a maximum.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    pub price: Option<Cents>,
+    pub quantity: Option<QuantityChange>,
+    pub max_quantity: Option<Option<u64>>,
+    pub sellers: Option<Sellers>,
+    pub max_per_account: Option<Option<u64>>,
+    pub open: Option<bool>,
+    /// The update is rejected unless the stock has this version.
+    pub version: Option<u64>,
+}
+
+/// A change of the units on hand. It can leave fewer than are held.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuantityChange {
+    /// Makes this many available, beside those that are held.
+    Available(u64),
+    /// So many exist now, or existed at the reading `since`.
+    Count {
+        on_hand: u64,
+        since: Option<Since>,
+    },
+    Lower(u64),
+}
+
+/// The stock as it was when it was counted. What has been sold or returned since then still counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Since {
+    /// The change is rejected if a manager has changed the units after this version.
+    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+    pub version: u64,
+    #[schema(maximum = 1_000_000_000_000_000_u64)]
+    pub on_hand: u64,
+}
+
+impl Listing {
+    /// A change without a reference.
+    pub fn new(key: IdempotencyKey, name: StockName, change: ListingChange) -> Self {
+        Self { key, name, change, reference: None }
+    }
+}
+
+/// The first eight bytes of a BLAKE3 hash. `kind` differs between operations.
+fn fingerprint(kind: u8, fields: &impl Serialize) -> u64 {
+    let hash = blake3::hash(&codec::encode(&(kind, fields)));
+    u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}

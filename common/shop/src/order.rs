@@ -1,0 +1,160 @@
+//! Orders, and the outcomes stored by idempotency key.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    basket::{Basket, RejectedLines},
+    inventory::Rejection,
+    operation::{Operation, Trade},
+    values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
+};
+
+/// An accepted trade. Orders are never changed or deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// 1, 2, 3, … without gaps.
+    pub number: u64,
+    /// All orders of a basket have the key of the request that made the basket.
+    pub key: IdempotencyKey,
+    pub name: StockName,
+    pub side: Side,
+    /// The side as a legacy client has spelled it, such as `Buy`, unless that is our spelling. Such a client
+    /// expects its own spelling when it reads the order.
+    pub legacy_side: Option<Box<str>>,
+    pub quantity: Quantity,
+    /// The price per unit at the time of the trade.
+    pub price: Cents,
+    /// The stock's version after this order.
+    pub stock_version: u64,
+    pub log_index: u64,
+    /// When the leader received the trade.
+    pub time: Timestamp,
+    /// The client's own text.
+    pub reference: Option<Reference>,
+    pub account: Option<AccountId>,
+    /// The id of the basket of which it is a line.
+    pub basket: Option<u64>,
+    /// The number of the buy that this sell returns.
+    pub returns: Option<u64>,
+    /// False for a return that has not added its units to the stock.
+    pub restock: bool,
+    /// How many events before this order were not orders. With its number, that gives its place in the feed.
+    pub other_events: u64,
+}
+
+impl Order {
+    /// The order of an accepted trade. Apply stores it, and the frontend builds it again for its response, which saves a
+    /// read. Only apply knows `log_index` and `other_events`, so they are 0 here. Clients see neither.
+    pub fn of_trade(
+        trade: &Trade,
+        key: IdempotencyKey,
+        number: u64,
+        stock_version: u64,
+        price: Cents,
+        time: Timestamp,
+    ) -> Self {
+        Self {
+            number,
+            key,
+            name: trade.name,
+            side: trade.side,
+            legacy_side: trade.legacy_side.clone(),
+            quantity: trade.quantity,
+            price,
+            stock_version,
+            log_index: 0,
+            time,
+            reference: trade.reference.clone(),
+            account: trade.account.clone(),
+            basket: None,
+            returns: None,
+            restock: true,
+            other_events: 0,
+        }
+    }
+}
+
+/// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
+///
+/// It has a small, fixed size, because any trade can name any key of its client, and apply then reads the outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The trade or the return became the order with this number.
+    Accepted {
+        number: u64,
+        stock_version: u64,
+    },
+    Listed {
+        stock_version: u64,
+        /// See [`crate::Stock::shortfall`].
+        shortfall: u64,
+    },
+    Rejected(Rejection),
+    /// The basket with this id was made, changed, confirmed or cancelled.
+    Basket {
+        id: u64,
+    },
+    /// The lines that failed have a record of their own.
+    BasketRejected,
+    /// Lines of a basket were returned, as `count` orders from the number `first` on. The total is negative.
+    Returned {
+        first: u64,
+        count: u64,
+        total_cents: i128,
+    },
+}
+
+/// The outcome stored for a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredOutcome {
+    /// Tells a retry from another request with the same key.
+    pub fingerprint: u64,
+    pub log_index: u64,
+    pub outcome: Outcome,
+}
+
+impl StoredOutcome {
+    /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be decided
+    /// differently by now. Any other operation is a mistake of the client, and changes nothing.
+    pub fn repeated_by(&self, operation: &Operation) -> Decision {
+        if self.fingerprint == operation.fingerprint() { Decision::Replayed(self.outcome) } else { Decision::KeyReused }
+    }
+}
+
+/// The result of applying one operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Decision {
+    /// The key is new, and the result is a rejection, a changed listing or the return of a basket.
+    Fresh(Outcome),
+    /// The key was used before for the same request, with this outcome.
+    Replayed(Outcome),
+    /// The key was used before for a different request.
+    KeyReused,
+    /// The key is new, and the trade or return became an order. Price and time save the frontend a read of that order.
+    Ordered { number: u64, stock_version: u64, price: Cents, time: Timestamp },
+    /// The key is new, and this is the basket afterwards.
+    Basket(Box<Basket>),
+    /// The key is new, and these lines made its basket fail.
+    BasketRejected(RejectedLines),
+    /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
+    NoSpace,
+    /// The basket has more lines than the request has made room for. Nothing is stored; the frontend sends it again.
+    RetryWithLineCount { lines: u16 },
+}
+
+impl Decision {
+    /// The outcome that is stored for this operation; `None` if it was not executed.
+    pub fn outcome(&self) -> Option<Outcome> {
+        match self {
+            Self::Fresh(outcome) | Self::Replayed(outcome) => Some(*outcome),
+            Self::BasketRejected(_) => Some(Outcome::BasketRejected),
+            Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
+            &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
+            Self::KeyReused | Self::NoSpace | Self::RetryWithLineCount { .. } => None,
+        }
+    }
+
+    pub fn is_replay(&self) -> bool {
+        matches!(self, Self::Replayed(_))
+    }
+}

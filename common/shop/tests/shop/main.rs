@@ -1,0 +1,3 @@
+mod balances;
+mod hashes;
+mod rule;
