@@ -35,12 +35,14 @@ struct Args {
     stocks: Option<PathBuf>,
 }
 
+/// Runs the program `bazaar-catalog` with the arguments of this process.
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     let common = args.common.clone();
     main_with(&common, NonZeroUsize::MIN, |shutdown| start(args, shutdown))
 }
 
+/// Reads the configuration and the stocks file, and runs the catalog. With `--check`, it only validates them.
 async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {
     let config = args.common.load_config()?;
     let file = args.stocks.unwrap_or_else(|| args.common.beside_config(&config.catalog.stocks));

@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{catalog::Catalog, leader, ledger::Serving};
 
-/// Most listing changes in one log entry.
+/// The largest number of stocks that one request lists.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Most warnings about stocks that were added to the file later.
+/// The largest number of warnings about stocks that were added to the file after the first start.
 const ADDED_LATER_MAX: usize = 20;
 /// Interval between two checks whether the copy is current.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits until the copy is current, and lists the stocks if the copy is empty.
+/// Lists the initial `stocks` if this is the cluster's first start. Returns when that is done, or at shutdown.
 pub(crate) async fn list_stocks(
     catalog: Arc<Catalog>,
     replicas: Arc<Replicas>,
@@ -33,8 +33,10 @@ pub(crate) async fn list_stocks(
     shutdown.run_until_cancelled(list_missing(&catalog, &replicas, &stocks, &shutdown)).await;
 }
 
+/// Waits until the copy is current, lists the stocks that the first start has not listed yet, and marks the catalog as
+/// having its initial stocks. A stock that was added to the file later only gets a warning.
 async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing], shutdown: &CancellationToken) {
-    // Before that, stocks that were listed earlier may be missing from the copy.
+    // Until the copy is current, it may lack stocks that were listed earlier.
     while catalog.read().serving(catalog.clock.now()) != Serving::Yes {
         tokio::time::sleep(CHECK_EVERY).await;
     }
@@ -59,8 +61,11 @@ async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing]
     catalog.has_first_stocks.store(true, Ordering::Release);
 }
 
-/// The chunks to list: all if no stock was ever listed. A chunk is one log entry, so it is listed completely or not at all.
-/// If only some chunks are listed, the first start was interrupted, and the others are listed now.
+/// Splits the stocks of the file into chunks, and returns the chunks that must still be listed. `records` is the number
+/// of stocks that the cluster has ever listed.
+///
+/// A chunk is one log entry, so it is listed completely or not at all. If the cluster knows only some chunks, the first
+/// start was interrupted, and the others are returned. If it has stocks but none of the file, nothing is returned.
 fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockName) -> bool) -> Vec<&[Listing]> {
     let is_missing = |chunk: &&[Listing]| !chunk.iter().any(|listing| is_known(listing.name));
     let chunks = stocks.chunks(CHUNK_LISTINGS_MAX);
@@ -68,6 +73,7 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
     if records == 0 || missing.len() < chunks.len() { missing } else { Vec::new() }
 }
 
+/// Submits a chunk of listings to the leader, and retries until each of them is decided.
 async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationToken) {
     let mut listings = chunk.to_vec();
     while !listings.is_empty() {
@@ -81,7 +87,8 @@ async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationT
     }
 }
 
-/// Returns the listing if it must be submitted again. Warns if it was rejected.
+/// Returns the listing with a new key if another request has used its key, and otherwise `None`. Logs a warning if the
+/// listing was rejected for another reason than that the stock exists.
 fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
     match decision {
         // The keys of the file are predictable, so a client can have used one for a trade before the catalog started.

@@ -66,6 +66,7 @@ pub(crate) async fn submit(
     }
 }
 
+/// Whether a later attempt may succeed after this error, so that the request should be sent again.
 fn is_temporary(error: &ApiError) -> bool {
     error.outcome == Some(CommitStatus::Unknown)
         || matches!(

@@ -20,6 +20,7 @@ use crate::{
     ledger::Serving,
 };
 
+/// Waits until the cluster is known, and then keeps a link to every replica. It also runs the catalog's timer.
 pub(crate) async fn run(catalog: Arc<Catalog>, replicas: Arc<Replicas>) -> Infallible {
     let connecting = async {
         let cluster = replicas.joined().await;
@@ -32,7 +33,7 @@ pub(crate) async fn run(catalog: Arc<Catalog>, replicas: Arc<Replicas>) -> Infal
     }
 }
 
-/// Keeps the time for the budgets of the frontends, and logs when lookups become available or unavailable.
+/// Calls [`Catalog::tick`] once per renewal interval, and logs when lookups become available or unavailable.
 async fn tick(catalog: &Catalog) -> Infallible {
     let mut ticks = ticks(catalog.leases.renew_every());
     let mut before = Serving::Silent;
@@ -53,6 +54,7 @@ async fn tick(catalog: &Catalog) -> Infallible {
     }
 }
 
+/// Keeps a link to one replica: dials, serves the link until it ends, and dials again.
 async fn stay_connected(
     catalog: Arc<Catalog>,
     mut dialer: Dialer,
@@ -70,7 +72,8 @@ async fn stay_connected(
     }
 }
 
-/// Serves a link until it closes, or a change is rejected.
+/// Serves the link to one replica: asks for a lease at fixed intervals, and applies the grants and changes that arrive.
+/// Returns when the link closes, or with an error when the catalog rejects a change.
 async fn serve_replica(
     catalog: &Arc<Catalog>,
     mut link: Link<CatalogToReplica, ReplicaToCatalog>,
@@ -80,13 +83,15 @@ async fn serve_replica(
     let mut changes: FuturesUnordered<BoxFuture<'_, Result<Published, ApiError>>> = FuturesUnordered::new();
     loop {
         tokio::select! {
-            // Waiting for the previous response would use up a distant catalog's lease.
+            // Renewals do not wait for the previous response, because a distant catalog's lease would run out
+            // meanwhile.
             _ = renewals.tick() => link.offer(&CatalogToReplica::Renew { asked_at: catalog.clock.now().since_origin() }),
             Some(published) = changes.next() => {
                 let (reply, waited_for_frontends) = published?;
                 link.send(&CatalogToReplica::Published { reply, waited_for_frontends }, None);
                 if catalog.read().serving(catalog.clock.now()) == Serving::NoLease && !waited_for_frontends.is_zero() {
-                    // The leader has not renewed the lease during the wait (R10), but will now.
+                    // The leader stops extending the lease while a change is unacknowledged (lease rule R10). The
+                    // change is acknowledged now, so restart the timer to ask at once.
                     renewals = ticks(catalog.leases.renew_every());
                 }
             }

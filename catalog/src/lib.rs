@@ -1,8 +1,41 @@
-//! The catalog: price, quantity and trading volume of every stock.
+//! The catalog: the server that keeps a copy of every stock, answers lookups, and keeps the frontends' caches correct.
 //!
-//! The order leader publishes the stocks that committed entries have changed. The catalog checks and stores them, and
-//! exposes the new values when no frontend can show the old ones any more. [`ledger`] contains the rules, without I/O.
-//! [`store`] stores the copy on disk.
+//! Frontends answer most lookups from their caches. Yet once a trade has been acknowledged, no lookup may return the
+//! quantity from before it, even if a process has crashed or a message was lost. The catalog ensures this with
+//! *leases*: permissions to answer lookups for a limited time. It gets its own lease from the order leader, and grants
+//! leases to the frontends. `docs/internals/leases.md` has the whole design.
+//!
+//! # How the parts work together
+//!
+//! - [`ledger`] has the copy of the stocks and all lease rules, without I/O.
+//! - `catalog` puts locks, tasks and timers around the ledger, and serves the links of the frontends.
+//! - `lease` keeps a link to every replica. The leader's changes and grants arrive there.
+//! - [`store`] keeps the copy on disk, so that a restart seldom needs the whole inventory from the leader.
+//! - `http` is the listener. `leader` sends changes of stocks to the order leader, both those of operators and those
+//!   with which `initial` lists the first stocks.
+//!
+//! # Invariants
+//!
+//! - The order log is the source of truth. The catalog never changes a stock by itself, and its copy can be deleted.
+//! - Without a lease, the catalog answers only lookups that accept a stale value.
+//! - Lookups see a change only when no cache can return the old value any more.
+//!
+//! # An example
+//!
+//! A client buys 3 of 100 units, and one frontend has the stock in its cache.
+//!
+//! ```text
+//! leader   -> catalog    log entry 42 has left 97 units      lookups still return 100
+//! catalog  -> frontend   drop this stock
+//! frontend -> catalog    dropped                             lookups now return 97
+//! catalog  -> leader     entry 42 is exposed                 the leader answers the client
+//! ```
+//!
+//! If the frontend does not respond, the catalog waits until the frontend's lease has ended.
+//!
+//! # Where to begin reading
+//!
+//! Read the introduction of [`ledger`], and then `Catalog::expose` in `catalog/mod.rs`. [`run`] starts all parts.
 
 mod catalog;
 mod cli;

@@ -20,11 +20,15 @@ use crate::{
     store::{RocksStore, Store},
 };
 
+/// The kind of process that a data directory of the catalog is marked with.
 pub(crate) const DATA_KIND: &str = "catalog";
+/// The version of the format of the catalog's data directory.
 pub(crate) const DATA_FORMAT: u32 = 4;
-/// Trades do not wait for the catalog's disk, and a stock that changes many times meanwhile is written once.
+/// How often changed stocks are written to disk. Trades do not wait for that write, and a stock that changes many times
+/// within this interval is written once.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
+/// The settings of a catalog that are not in the cluster's configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The data directory; created if it does not exist.
@@ -89,6 +93,8 @@ pub async fn run(
     result.and(store.flush().map_err(Into::into))
 }
 
+/// Flushes the store every [`FLUSH_EVERY`] until shutdown, and warns if the disk is nearly full. A failed write is sent
+/// to `fatal`, which stops the catalog.
 async fn keep_flushing(
     store: Arc<RocksStore>,
     data: PathBuf,

@@ -1,5 +1,7 @@
-//! Stores the copy of the inventory on disk. Changes collect in memory until a flush, and writes are not synced. After a
-//! crash the leader publishes the lost changes again, because their log position is lost with them.
+//! Stores the copy of the inventory on disk.
+//!
+//! Changes collect in memory until a flush, and writes are not synced, so a crash can lose the newest changes. That is
+//! safe: the log position is written together with the stocks, so the leader publishes the lost changes again.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,15 +26,16 @@ const STOCKS: &str = "stocks";
 const META: &str = "meta";
 /// The only key in [`META`].
 const ORIGIN_KEY: &[u8] = b"position";
-/// Greater than every name, because names are ASCII.
+/// The end of the key range that holds all stocks. It sorts after every name, because names are ASCII.
 const AFTER_ALL_NAMES: &[u8] = &[0xff];
-/// For each column family.
+/// The size of RocksDB's write buffer for each column family.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
-/// Small, because the files are read only at the start.
+/// The size of RocksDB's read cache. It is small, because the catalog reads the files only at its start.
 const BLOCK_CACHE_BYTES: usize = 2 * 1024 * 1024;
 const OPEN_FILES_MAX: usize = 64;
 const INFO_LOGS_MAX: usize = 2;
 
+/// Why the catalog cannot read or write its copy on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("cannot {action} the catalog's data in {}: {cause}; {}", path.display(), ADVICE)]
@@ -49,11 +52,14 @@ pub enum StoreError {
 const ADVICE: &str =
     "check the disk, or remove the catalog's data directory and start it again; it then gets its data from the leader";
 
+/// Where the catalog keeps its copy of the stocks across restarts.
 pub trait Store: Send + Sync {
-    /// Stores a whole inventory at once, and keeps other changes for the next flush. The catalog must stop after an error.
+    /// Records a change of the copy of `cluster`. A whole inventory is written immediately, which blocks; other changes
+    /// stay in memory until the next flush. The catalog must stop after an error.
     fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError>;
 
-    /// Stores the kept changes atomically. Blocks. The catalog must stop after an error.
+    /// Writes all changes that are still in memory, in one atomic step. This blocks the thread. The catalog must stop
+    /// after an error.
     fn flush(&self) -> Result<(), StoreError>;
 }
 
@@ -64,18 +70,22 @@ pub struct CopyOrigin {
     pub applied: u64,
 }
 
+/// The [`Store`] that keeps the copy in RocksDB.
 pub struct RocksStore {
     db: DB,
     path: PathBuf,
     /// The stocks that have changed since the last flush, and the position after those changes.
     unwritten: Mutex<Option<(HashMap<StockName, Stock>, CopyOrigin)>>,
-    /// The first failed write. Locked during a write, and before `unwritten`. Otherwise a slow flush could overwrite a
-    /// newer inventory.
+    /// The error of the first failed write, after which nothing more is written.
+    ///
+    /// Every write holds this lock, and takes it before `unwritten`. Otherwise a slow flush could overwrite a newer
+    /// inventory with older stocks.
     failure: Mutex<Option<rocksdb::Error>>,
 }
 
 impl RocksStore {
-    /// Opens or creates the database, and reads the copy with its cluster, if there is one. Fails if any record is corrupt.
+    /// Opens or creates the database. Also returns the stored copy and the id of its cluster, if there is a copy. Fails
+    /// if any record is corrupt.
     pub fn open(path: &Path) -> Result<(Self, Option<(String, InventoryCopy)>), StoreError> {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
@@ -85,6 +95,7 @@ impl RocksStore {
         Ok((store, copy))
     }
 
+    /// Reads the cluster id and the stocks from the database. Returns `None` if nothing has been stored yet.
     fn load(&self) -> Result<Option<(String, InventoryCopy)>, StoreError> {
         let position = self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(None) };
@@ -102,7 +113,8 @@ impl RocksStore {
         self.db.cf_handle(name).expect("opening the database creates both column families")
     }
 
-    /// Adds the stocks and their position to a batch, and writes it.
+    /// Adds the stocks and their log position to `batch`, and writes it atomically. If `failure` holds the error of an
+    /// earlier write, this writes nothing and returns that error.
     fn commit<'a>(
         &self,
         failure: &mut Option<rocksdb::Error>,

@@ -14,10 +14,11 @@ use crate::{ledger::CacheId, metrics::REFUSED_LOOKUPS};
 type FrontendLink = Link<CatalogToFrontend, FrontendToCatalog>;
 
 impl Catalog {
-    /// Serves a link in a task of its own.
+    /// Registers a frontend's new link, and starts a task that handles its messages until the link closes.
     ///
     /// # Errors
-    /// `overloaded` if there are too many.
+    ///
+    /// `overloaded` if [`FRONTENDS_MAX`] frontends are connected already.
     pub(crate) fn serve_frontend(self: &Arc<Self>, hello: CacheHello, mut link: FrontendLink) -> Result<(), ApiError> {
         let permit = Arc::clone(&self.links).try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorKind::Overloaded, format!("{FRONTENDS_MAX} frontends are connected already; stop one"))
@@ -42,8 +43,11 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns whether the link stays open. The response is queued under the lock of the ledger, so that no invalidation
-    /// can pass it (R7).
+    /// Handles one message from a frontend. Returns `false` if the link must close, because the frontend leaves or has
+    /// exceeded a limit.
+    ///
+    /// The response is queued while the ledger is locked. Otherwise an invalidation could overtake a response with the
+    /// old value, and the frontend would cache that value afterwards.
     fn handle(&self, cache: CacheId, link: &FrontendLink, message: FrontendToCatalog) -> bool {
         self.update(|ledger, frontends, now| match message {
             FrontendToCatalog::Renew { asked_at, wants_lease } => {
@@ -54,7 +58,8 @@ impl Catalog {
             }
             FrontendToCatalog::Acknowledge { prefetch } if prefetch.len() <= PREFETCHES_MAX => {
                 ledger.acknowledge(cache, prefetch);
-                // Usually the change is still pending. If not, the acknowledgement is late.
+                // The new values are usually sent later, when the change is exposed. If this acknowledgement is late
+                // and the change is exposed already, they are sent now.
                 frontends.send_prefetches(ledger);
                 self.acks_changed.notify_one();
                 true

@@ -1,7 +1,8 @@
-//! The links of the frontends, and how much each frontend has delayed trades (R10).
+//! Keeps the link of each frontend, and measures how long each frontend has delayed trades. A frontend that delays them
+//! too much gets no lease for a while (lease rule R10).
 //!
-//! Their leases are in the ledger, and do not depend on anything here. In particular, a closed link ends no lease:
-//! the frontend may still be running and using its cache.
+//! The leases themselves are in the ledger, and do not depend on anything here. In particular, a closed link ends no
+//! lease: the frontend may still be running and using its cache.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,8 +26,8 @@ use crate::{
 
 /// How long a frontend is remembered after its connection has closed.
 const LOST_FOR_MAX: Duration = Duration::from_secs(60);
-/// A frontend gets no lease if its round trip exceeds this fraction of the TTL. A change and a renewal each cross two
-/// links in both directions, so its invalidations would let the catalog's own lease lapse.
+/// A frontend gets no lease if its round trip exceeds the duration of a lease divided by this number. Waiting for the
+/// acknowledgements of such a distant frontend would take so long that the catalog's own lease could expire.
 const ROUND_TRIP_TTL_DIVISOR: u32 = 6;
 
 /// Identifies a frontend across its restarts. Frontends on different hosts can listen on the same loopback address.
@@ -36,24 +37,27 @@ pub(super) struct Location {
     pub(super) host: Client,
 }
 
+/// One link from a frontend. It is kept for up to [`LOST_FOR_MAX`] after it has closed.
 struct Connection {
     location: Location,
     incarnation: u64,
     link: LinkSender<CatalogToFrontend>,
-    /// When it was last seen open.
+    /// The last time at which the link was seen open.
     open_at: MonotonicTime,
 }
 
+/// The links of all frontends, with a record of how much each frontend has delayed trades.
 pub(super) struct Frontends {
     leases: LeaseConfig,
-    /// What a commit takes at the leader.
+    /// How long recent commits took at the leader. The delays of frontends are compared with this time.
     pub(super) commit_time: Duration,
-    /// Open and recently closed ones.
+    /// The links that are open or have closed recently.
     connections: BTreeMap<CacheId, Connection>,
-    /// One for the location of each connection.
+    /// The delay budget of each frontend. The key is the location, so that a restart does not reset the budget.
     budgets: HashMap<Location, DelayBudget>,
-    /// The caches for which the pending change waits, and when their invalidations were sent.
+    /// The caches whose acknowledgements the pending change still waits for.
     awaited: Vec<CacheId>,
+    /// When the invalidations of the pending change were sent.
     sent_at: MonotonicTime,
 }
 
@@ -69,6 +73,7 @@ impl Frontends {
         }
     }
 
+    /// Registers a frontend's new link. A frontend that has connected before keeps its delay budget.
     pub(super) fn connect(
         &mut self,
         cache: CacheId,
@@ -88,13 +93,15 @@ impl Frontends {
         self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
     }
 
-    /// Forgets a frontend that has stopped cleanly, with its earlier incarnations.
+    /// Forgets a frontend that has stopped cleanly, and also the closed links of earlier processes at its location.
     pub(super) fn leave(&mut self, cache: CacheId) {
         if let Some(left) = self.connections.remove(&cache) {
             self.connections.retain(|_, other| other.location != left.location || other.link.is_open());
         }
     }
 
+    /// Forgets links that have been closed for [`LOST_FOR_MAX`], and the budgets of frontends that have no link left.
+    /// Call this once per renewal interval.
     pub(super) fn tick(&mut self, now: MonotonicTime) {
         self.connections.retain(|_, connection| {
             if connection.link.is_open() {
@@ -114,7 +121,8 @@ impl Frontends {
         }
     }
 
-    /// `awaited` are the caches that have a lease.
+    /// Sends the invalidations of a change, and starts to measure how long the frontends take. `awaited` lists the
+    /// caches whose acknowledgements the change waits for.
     pub(super) fn invalidate(
         &mut self,
         invalidations: Vec<(CacheId, InvalidatedStocks)>,
@@ -129,13 +137,15 @@ impl Frontends {
         self.sent_at = now;
     }
 
+    /// Sends each frontend the new stock values that it has asked for. Sends nothing while a change is pending.
     pub(super) fn send_prefetches(&self, ledger: &mut Ledger) {
         for (cache, stocks) in ledger.take_prefetches() {
             self.send(cache, &CatalogToFrontend::Prefetched(stocks), None);
         }
     }
 
-    /// Charges the frontends for which the pending change has just stopped waiting.
+    /// Finds the frontends that the pending change no longer waits for, and charges the waiting time to their delay
+    /// budgets. Logs a warning if that suspends a frontend.
     pub(super) fn end_waits(&mut self, ledger: &Ledger, now: MonotonicTime) {
         let waited = now.since(self.sent_at);
         for cache in std::mem::replace(&mut self.awaited, ledger.awaited(now)) {
@@ -156,7 +166,8 @@ impl Frontends {
         }
     }
 
-    /// Records a renewal, and returns whether the frontend may have a lease.
+    /// Records that a frontend has sent a renewal, and returns whether it may have a lease. It may not if it is
+    /// suspended for delaying trades, or if its round trip is too long.
     pub(super) fn admits(&mut self, cache: CacheId, now: MonotonicTime) -> bool {
         let round_trip_max = self.leases.ttl() / ROUND_TRIP_TTL_DIVISOR;
         let Some((holder, public, budget)) = self.budget(cache) else { return false };
@@ -171,6 +182,8 @@ impl Frontends {
         holder.round_trip <= round_trip_max
     }
 
+    /// Returns the current measurements, the public address and the delay budget of the frontend that owns `cache`, or
+    /// `None` if its link has been forgotten.
     fn budget(&mut self, cache: CacheId) -> Option<(Holder, SocketAddr, &mut DelayBudget)> {
         let Connection { location, incarnation, link, .. } = self.connections.get(&cache)?;
         let holder = Holder {
@@ -181,7 +194,8 @@ impl Frontends {
         Some((holder, location.public, self.budgets.get_mut(location)?))
     }
 
-    /// The delay that trades would have without the frontend at this location.
+    /// The delay that trades would have without the frontend at this location. The frontend is blamed only for delays
+    /// beyond this time.
     fn usual(&self, location: &Location) -> Duration {
         let others = self.connections.values().filter(|other| other.location != *location && other.link.is_open());
         match others.filter_map(|other| other.link.round_trip()).min() {
@@ -192,15 +206,18 @@ impl Frontends {
         }
     }
 
+    /// Whether the frontend that owns `cache` currently gets no lease because it has delayed trades.
     pub(super) fn is_suspended(&self, cache: CacheId) -> bool {
         let budget = self.connections.get(&cache).and_then(|connection| self.budgets.get(&connection.location));
         budget.is_some_and(DelayBudget::is_suspended)
     }
 
+    /// The number of frontends that currently get no lease because they have delayed trades.
     pub(super) fn suspended(&self) -> usize {
         self.budgets.values().filter(|budget| budget.is_suspended()).count()
     }
 
+    /// Describes each known frontend for `GET /frontends`, sorted by address.
     pub(super) fn status(&self, now: MonotonicTime) -> Vec<FrontendStatus> {
         let mut all = Vec::new();
         for (location, budget) in &self.budgets {

@@ -1,4 +1,20 @@
-//! The shared state of the catalog, and the path of every change: store, invalidate, expose.
+//! The running catalog: the locks, tasks and timers around the [`Ledger`], which makes the decisions.
+//!
+//! Changes arrive from the leader, while many frontends renew leases and look up stocks. [`Catalog`] is the state that
+//! all these tasks share. Every change takes the same path:
+//!
+//! 1. [`Catalog::publish`] starts a task for the change. The task locks the store, so changes run one at a time.
+//! 2. The ledger checks the change, and the store records it.
+//! 3. [`Catalog::expose`] sends the invalidations, and sleeps until the ledger lets lookups see the new values.
+//!
+//! For example, a change of one stock may wait in step 3 for two frontends. Their acknowledgements arrive in
+//! `connection.rs`, which passes them to the ledger and wakes the change. `frontends.rs` then records how long each of
+//! the two has made the change wait.
+//!
+//! Two invariants hold here. A message for a frontend is queued while the ledger is locked, so frontends see the
+//! ledger's decisions in order. And a change that has begun runs to its end, unless the catalog stops.
+//!
+//! Begin reading at [`Catalog::expose`].
 
 mod connection;
 mod frontends;
@@ -36,34 +52,37 @@ use crate::{
     store::Store,
 };
 
-/// Most frontends with a link. Others ask the leader.
+/// The largest number of frontends that can have a link to the catalog. Further frontends read stocks from the leader.
 const FRONTENDS_MAX: usize = 1_024;
-/// Most publish requests at a time: one in progress, and waiting ones such as a leader's retry.
+/// The largest number of changes from the leader that the catalog accepts at a time. One is in progress, and the
+/// others, such as a leader's retry, wait.
 const PUBLISHES_MAX: usize = 8;
 
 /// The reply for the leader, and how long the change has waited for frontends.
 pub(crate) type Published = (PublishReply, Duration);
 
-/// Shared by the listener and the background tasks.
+/// The state of a running catalog, which the HTTP listener and the background tasks share.
 pub(crate) struct Catalog {
-    /// Locked only briefly, and never across an await.
+    /// The stocks and the leases. This lock is held only briefly, and never across an await.
     ledger: RwLock<Ledger>,
     pub(crate) clock: Clock,
     pub(crate) leases: LeaseConfig,
-    /// If both are needed, this is locked before the ledger.
+    /// The links of the frontends. Code that needs both locks takes this one before `ledger`.
     frontends: parking_lot::Mutex<Frontends>,
     /// One permit for each connection of a frontend.
     links: Arc<Semaphore>,
-    /// Locked by the change in progress, so that there is only one. `None` once the catalog stops.
+    /// The copy on disk. A change holds this lock from start to end, so changes run one at a time. The value is `None`
+    /// once the catalog has stopped.
     store: Mutex<Option<Arc<dyn Store>>>,
+    /// One permit for each change that is in progress or waits for the store.
     publishes: Arc<Semaphore>,
-    /// The stocks of the first start are listed, so trades can succeed.
+    /// Becomes true once the initial stocks have been listed. Until then, `/readyz` fails.
     pub(crate) has_first_stocks: AtomicBool,
-    /// An acknowledgement has arrived, or may no longer be needed because its frontend has stopped.
+    /// Wakes the pending change when a frontend has acknowledged an invalidation or has stopped cleanly.
     acks_changed: Notify,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// Errors that stop the process.
+    /// An error that is sent here stops the process.
     fatal: mpsc::Sender<anyhow::Error>,
 }
 
@@ -92,16 +111,19 @@ impl Catalog {
         }
     }
 
-    /// Read the clock after this call, because waiting for the lock takes time.
+    /// Locks the ledger for reading. Read the clock after this call: waiting for the lock takes time, and an earlier
+    /// time could make an expired lease look valid.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Ledger> {
         self.ledger.read()
     }
 
-    /// Changes the ledger. `change` gets the time at which the lock was taken.
+    /// Locks the ledger and the frontends, and runs `change` on them. `change` also gets the time at which the locks
+    /// were taken. A panic in `change` aborts the process.
     fn update<R>(&self, change: impl FnOnce(&mut Ledger, &mut Frontends, MonotonicTime) -> R) -> R {
         let mut frontends = self.frontends.lock();
         let mut ledger = self.ledger.write();
-        // A half-made change could lose track of a cache. After a restart, the silence covers all of them (R6).
+        // A half-made change could lose track of a cache. Aborting is safe, because a restarted catalog waits until all
+        // earlier leases have ended (lease rule R6).
         let _guard = AbortOnPanic;
         change(&mut ledger, &mut frontends, self.clock.now())
     }
@@ -115,7 +137,7 @@ impl Catalog {
         self.read().reply(self.clock.now())
     }
 
-    /// Call this once per renewal interval.
+    /// Forgets old links and expired leases, and updates the delay budgets. Call this once per renewal interval.
     pub(crate) fn tick(&self) {
         self.update(|ledger, frontends, now| {
             frontends.tick(now);
@@ -141,7 +163,8 @@ impl Catalog {
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
 
-    /// Applies a published batch, and returns once it is exposed.
+    /// Applies a batch of changed stocks from the leader, and returns once lookups see it. `commit_time` is how long
+    /// recent commits took at the leader.
     pub(crate) async fn publish(
         self: &Arc<Self>,
         cluster: Arc<str>,
@@ -163,7 +186,8 @@ impl Catalog {
         self.detached(async move { catalog.apply_inventory(cluster, snapshot).await }).await
     }
 
-    /// Empties the copy, and returns once no cache has anything from it.
+    /// Empties the copy, because the leader has found that it does not match the order log. Also sets a warning for
+    /// operators. Returns once no cache can return a stock from the old copy.
     pub(crate) async fn discard(self: &Arc<Self>, cluster: Arc<str>) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move {
@@ -209,6 +233,8 @@ impl Catalog {
         task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
+    /// Checks a batch, stores it and exposes it. If the batch does not fit the stocks in the copy, nothing is stored,
+    /// and the reply asks the leader for the whole inventory.
     async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
@@ -239,6 +265,8 @@ impl Catalog {
         Ok((self.reply(), waited))
     }
 
+    /// Stores and exposes a whole inventory, unless the copy is at least as new. The write runs on another thread,
+    /// because an inventory can be large.
     async fn apply_inventory(
         self: Arc<Self>,
         cluster: Arc<str>,
@@ -254,7 +282,8 @@ impl Catalog {
         Ok((self.reply(), waited))
     }
 
-    /// Stores an inventory, if it is newer than the copy. Blocks.
+    /// Writes an inventory to disk, and returns the change to expose. Returns `None` if the inventory is not newer than
+    /// the copy. This blocks the thread.
     fn store_inventory(
         &self,
         store: &dyn Store,
@@ -270,8 +299,8 @@ impl Catalog {
         Ok(Some(change))
     }
 
-    /// Invalidates the changed stocks that may be cached, waits until every frontend with a lease has acknowledged or its
-    /// lease has expired, and exposes the change. Returns how long it has waited for frontends.
+    /// Makes a stored change visible to lookups. It first tells the frontends to drop the changed stocks, and waits
+    /// until each of them has acknowledged that or has lost its lease. Returns how long it has waited for frontends.
     async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
         let mut span = None;
@@ -326,7 +355,7 @@ impl Catalog {
         waited
     }
 
-    /// Stops the catalog: [`crate::run`] returns the error.
+    /// Stops the catalog, so that [`crate::run`] returns `error`. Returns the error for the request that has failed.
     fn fail(&self, error: anyhow::Error) -> ApiError {
         let response = ApiError::new(ErrorKind::Internal, format!("the catalog failed and is stopping: {error:#}"));
         // The channel is full if an earlier error already stops the catalog.

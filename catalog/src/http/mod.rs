@@ -1,4 +1,8 @@
-//! The catalog's HTTP listener: the routes, and the handlers for internal requests.
+//! The catalog's HTTP listener, which is not public.
+//!
+//! Frontends open their links here, and then send all their lookups over those links. The other routes are for
+//! operators and tools: `reads.rs` answers lookups and the readiness probe, and `admin.rs` forwards changes of stocks
+//! to the leader. [`routes()`] lists all routes, and says who may call them.
 
 mod admin;
 mod reads;
@@ -27,14 +31,17 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::catalog::Catalog;
 
+/// What the HTTP handlers share.
 #[derive(Clone)]
 pub(crate) struct AppState {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) shutdown: tokio_util::sync::CancellationToken,
+    /// The data directory, for the metrics about its disk.
     pub(crate) data: PathBuf,
 }
 
+/// Builds all routes of the catalog. With TLS, only frontends may open a link, and only operators may change stocks.
 pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     let scraped = app.clone();
     let update_gauges = move || {
@@ -59,6 +66,7 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     openapi::finish(routes.merge(liveness_and_metrics(update_gauges)), "Stock bazaar: catalog", about)
 }
 
+/// Accepts a frontend's request to open a link. This fails until the catalog knows which cluster it belongs to.
 async fn connect(State(app): State<AppState>, request: Request) -> Result<Response, ApiFailure> {
     let Some(cluster) = app.replicas.cluster() else {
         return Err(ApiFailure::new(

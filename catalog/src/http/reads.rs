@@ -30,6 +30,7 @@ use crate::{ledger::Reading, metrics::REFUSED_LOOKUPS};
 
 const READ_ERRORS: [ErrorKind; 2] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable];
 
+/// The query parameters of the legacy lookup `GET /query`.
 #[derive(Debug, Deserialize)]
 pub(super) struct LegacyQuery {
     stock_name: String,
@@ -79,6 +80,8 @@ pub(super) async fn query(
     })
 }
 
+/// Looks up a stock and builds the response with its headers. `body` renders the stock in the current or the legacy
+/// form.
 fn stock_response(
     app: &AppState,
     name: &str,
@@ -103,7 +106,7 @@ fn stock_response(
     Ok(response)
 }
 
-/// Without an outcome, because a lookup is not a trade.
+/// The error for a lookup of an unknown stock. Unlike the error of a rejected trade, it has no field `outcome`.
 fn stock_not_found() -> ApiFailure {
     ApiFailure::new(ErrorKind::StockNotFound, Rejection::StockNotFound.to_string())
 }
@@ -158,6 +161,8 @@ pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'
     Ok((StatusCode::OK, "ready\n"))
 }
 
+/// Checks that the client may be given `reading`, and returns the headers that say how current it is. A value that may
+/// be old is an error, unless the client has asked for `consistency=stale`.
 fn read_headers<T>(reading: &Reading<T>, consistency: Option<Consistency>) -> Result<HeaderMap, ApiFailure> {
     let mut extra = HeaderMap::new();
     if consistency == Some(Consistency::Stale) {

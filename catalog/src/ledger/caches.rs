@@ -1,8 +1,8 @@
-//! What the catalog knows about the cache at the other end of each frontend's link (R7, R8).
+//! What the catalog knows about each frontend's cache: which stocks it may hold, and when its lease ends.
 //!
-//! A frontend handles the catalog's messages in order, and empties its cache when the link closes. So an invalidation
-//! has taken effect before any lease or value that was sent after it, whether it was acknowledged or not. Only the leases
-//! that were sent *before* it can still allow the old value, and a change waits for just those.
+//! A frontend handles the catalog's messages in order, and empties its cache when the link closes (lease rule R7). So
+//! an invalidation has taken effect before any lease or value that was sent after it, whether it was acknowledged or
+//! not. Only the leases that were sent *before* it can still allow the old value, and a change waits for just those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +11,26 @@ use bazaar_shop::StockName;
 
 use super::StockUpdate;
 
-/// Identifies a link, and with it a cache.
+/// Identifies one link from a frontend, and the cache that belongs to that link. A new link gets a new id.
 pub type CacheId = u64;
 
+/// The catalog's record of one frontend's cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct RemoteCache {
-    /// When all its leases have ended, with the margin for clock drift.
+    /// When the last lease of this cache ends, including the margin for clock drift.
     pub(super) lease_end: MonotonicTime,
-    /// The stocks that it was sent since their last invalidation. Only they need another one.
+    /// The stocks that the cache may hold: those that were sent to it and not invalidated since.
     pub(super) stocks: BTreeSet<StockName>,
-    /// The invalidations that it has not acknowledged.
+    /// The number of invalidations that the frontend has not acknowledged yet.
     unacknowledged: u64,
-    /// The pending change waits for its acknowledgements until then.
+    /// Until this time, the pending change waits for the frontend's acknowledgement. Zero if the change does not wait.
     awaited_until: MonotonicTime,
-    /// The stocks whose new values it wants.
+    /// The stocks whose new values the frontend wants as soon as they are exposed.
     pub(super) prefetch: Vec<StockName>,
     is_closed: bool,
 }
 
-/// The map is ordered, so that every run of the model has the same order of effects.
+/// The records of all caches. The map is ordered, so that every run of the model checker visits them in the same order.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Caches {
     pub(super) by_id: BTreeMap<CacheId, RemoteCache>,
@@ -37,19 +38,23 @@ pub(super) struct Caches {
 }
 
 impl Caches {
+    /// Adds an empty cache without a lease, and returns its id.
     pub(super) fn open(&mut self) -> CacheId {
         self.last_id += 1;
         self.by_id.insert(self.last_id, RemoteCache::default());
         self.last_id
     }
 
+    /// Returns the record of a cache whose link is open.
+    ///
     /// # Panics
     /// If the link was closed.
     pub(super) fn get(&mut self, id: CacheId) -> &mut RemoteCache {
         self.by_id.get_mut(&id).filter(|cache| !cache.is_closed).expect("a closed link sends no messages")
     }
 
-    /// The frontend may not have noticed, so its cache counts until its lease has ended.
+    /// Marks a link as closed. The frontend may not have noticed that yet, so its record stays until its lease has
+    /// ended.
     pub(super) fn close(&mut self, id: CacheId) {
         if let Some(cache) = self.by_id.get_mut(&id) {
             cache.is_closed = true;
@@ -57,7 +62,8 @@ impl Caches {
         }
     }
 
-    /// Returns an invalidation for each cache that may have one of the stocks, and begins to wait for them.
+    /// Returns an invalidation for each cache that may hold a stock of `update`, and records that the change now waits
+    /// for those caches.
     pub(super) fn invalidate(&mut self, update: &StockUpdate) -> Vec<(CacheId, InvalidatedStocks)> {
         let mut invalidations = Vec::new();
         for (id, cache) in self.by_id.iter_mut().filter(|(_, cache)| !cache.stocks.is_empty()) {
@@ -84,6 +90,8 @@ impl Caches {
         invalidations
     }
 
+    /// Records one acknowledgement from a cache. When none is missing any more, the change stops waiting for that
+    /// cache.
     pub(super) fn acknowledge(&mut self, id: CacheId) {
         let cache = self.get(id);
         cache.unacknowledged = cache.unacknowledged.saturating_sub(1);
@@ -93,12 +101,14 @@ impl Caches {
         }
     }
 
-    /// The caches that may still return a value from before the pending change, each with the end of that time.
+    /// The caches that may still return a value from before the pending change. Each comes with the time at which its
+    /// lease for that value ends.
     pub(super) fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (CacheId, MonotonicTime)> {
         self.by_id.iter().map(|(id, cache)| (*id, cache.awaited_until)).filter(move |(_, until)| *until > now)
     }
 
-    /// Removes what has no effect after `now`.
+    /// Removes closed caches whose leases have ended. Also sets times in the past to zero, so that the model checker
+    /// sees equivalent states as equal.
     pub(super) fn forget_past(&mut self, now: MonotonicTime) {
         self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
         for cache in self.by_id.values_mut() {

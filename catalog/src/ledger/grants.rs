@@ -1,12 +1,17 @@
-//! The catalog's leases from the leaders (R2).
+//! The leases that leaders have granted to the catalog.
+//!
+//! Each lease names a log index, its *floor*. The catalog may use the lease only after it has exposed that index (lease
+//! rule R2). The newest lease is therefore not always usable, and the catalog keeps several.
 
 use std::time::Duration;
 
 use bazaar_protocol::MonotonicTime;
 
-/// More than enough for one leader. Dropping a lease is safe; the catalog may only become unavailable earlier.
+/// The largest number of leases that are kept. Beyond it, the oldest is dropped. That is safe: at worst, the catalog
+/// stops answering lookups earlier.
 const GRANTS_MAX: usize = 64;
 
+/// One lease from a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Grant {
     /// The catalog may use the lease only after it has exposed this log index.
@@ -33,7 +38,7 @@ impl Grants {
         self.0.push(Grant { floor, end });
     }
 
-    /// The remaining time of the longest lease that is usable at this exposed index; `None` without one.
+    /// The remaining time of the longest lease whose floor is at most `exposed`; `None` if there is no such lease.
     pub(super) fn longest(&self, exposed: u64, now: MonotonicTime) -> Option<Duration> {
         // The leader may have responded to trades up to the floor without the catalog, which must not contradict them.
         let usable = self.0.iter().filter(|grant| grant.floor <= exposed && grant.end > now);
@@ -46,7 +51,7 @@ impl Grants {
         self.0.sort_unstable();
     }
 
-    /// Whether any lease is valid, usable yet or not.
+    /// Whether any lease has not expired yet, even one whose floor the catalog has not exposed.
     pub(super) fn any(&self, now: MonotonicTime) -> bool {
         self.0.iter().any(|grant| grant.end > now)
     }

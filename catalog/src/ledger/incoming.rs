@@ -1,4 +1,4 @@
-//! Checks what a leader publishes before it enters the copy (R9).
+//! Checks what a leader publishes, so that the copy only moves forward and misses no change (lease rule R9).
 //!
 //! Requests can be late, repeated, or from a leader that has been replaced. None of that makes their content wrong,
 //! because committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
@@ -14,11 +14,13 @@ use bazaar_shop::{
 
 use super::{BatchVerdict, Change, Ledger, StockUpdate};
 
-/// JSON numbers are exact up to here. It allows a million changes per second for centuries.
+/// The highest version that a stock may have. JSON numbers are exact up to this value, and a million changes per second
+/// would need centuries to reach it.
 const STOCK_VERSION_MAX: u64 = 1 << 53;
 
 impl Ledger {
-    /// Decides what to do with a published batch (R9).
+    /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the log index
+    /// of the copy, and if each change continues the version of its stock (lease rule R9).
     ///
     /// # Errors
     /// `invalid_request` if the batch contradicts itself.
@@ -49,8 +51,8 @@ impl Ledger {
             }
             if !self.is_continued_by(change) || !is_in_range(&change.stock) || records > STOCKS_MAX {
                 // The copy and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
-                // nothing keeps the copy below `through`. Then the leader's inventory is newer (R9), and if it gets
-                // lost, the next batch ends up here again, also after a restart or an election.
+                // nothing keeps the copy below `through`, so the leader's inventory will be accepted as newer. If that
+                // inventory gets lost, the next batch ends up here again, also after a restart or an election.
                 return Ok(BatchVerdict::NeedsInventory(*change));
             }
         }
@@ -58,8 +60,10 @@ impl Ledger {
         Ok(BatchVerdict::Apply(Change { through: *through, update }))
     }
 
-    /// A change that leaves the copy as it is. Like any other, it is exposed only after the silence at the start (R6).
-    /// So the reply to a skipped batch still tells the leader what is exposed, and the leader need not ask again.
+    /// Returns a change that leaves the copy as it is, for a batch that is skipped.
+    ///
+    /// A restarted catalog exposes nothing until all earlier leases have ended (lease rule R6), and this change waits
+    /// for that like any other. The reply then tells the leader what is exposed, so the leader need not ask again.
     pub fn empty_change(&self) -> Change {
         Change { through: self.applied, update: StockUpdate::Changed(Vec::new()) }
     }
@@ -71,7 +75,8 @@ impl Ledger {
         change.previous_version == own && change.stock.version > own.unwrap_or(0)
     }
 
-    /// Whether an inventory replaces the copy. Only a newer one does (R9).
+    /// Whether `inventory` should replace the copy. It does only if its log index is higher, so that lookups never
+    /// return to older values.
     ///
     /// # Errors
     /// `invalid_request` if it has too many stocks or a number that is out of range.
@@ -88,6 +93,7 @@ impl Ledger {
     }
 }
 
+/// Whether the quantities and the version of a stock are within their limits.
 fn is_in_range(stock: &Stock) -> bool {
     stock.on_hand.max(stock.held).max(stock.trade_volume) <= STOCK_QUANTITY_MAX && stock.version <= STOCK_VERSION_MAX
 }

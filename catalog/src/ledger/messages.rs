@@ -31,7 +31,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Leaves no stocks, as before the first log entry.
+    /// Returns the change that removes all stocks and sets the log index back to 0.
     pub fn to_empty() -> Self {
         Self { through: 0, update: StockUpdate::All(BTreeMap::new()) }
     }
@@ -44,6 +44,7 @@ impl From<InventorySnapshot> for Change {
     }
 }
 
+/// The stocks that a [`Change`] writes: some of them, or all.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StockUpdate {
     /// New and changed stocks, sorted by name. All others stay.
@@ -53,6 +54,7 @@ pub enum StockUpdate {
 }
 
 impl StockUpdate {
+    /// Whether this update may change the stock `name`. A whole inventory may change any stock.
     pub(super) fn contains(&self, name: StockName) -> bool {
         match self {
             Self::Changed(stocks) => stocks.binary_search_by_key(&name, |stock| stock.name).is_ok(),
@@ -64,7 +66,8 @@ impl StockUpdate {
 /// The result of [`super::Ledger::advance`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advance {
-    /// No change is pending. Returns a replaced inventory, so that the caller can free it after releasing the lock.
+    /// No change is pending any more. If a new inventory was exposed, this holds the old one, so that the caller can
+    /// free its memory after releasing the lock.
     Exposed(Option<BTreeMap<StockName, Stock>>),
     /// The change waits for acknowledgements. Call `advance` again at this time at the latest.
     Waits(MonotonicTime),

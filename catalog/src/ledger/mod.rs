@@ -1,10 +1,46 @@
-//! The catalog's copy of the inventory: what is applied, what is exposed, and which frontends may still show older
-//! values. Without I/O; the caller passes the time.
+//! The catalog's copy of the inventory, and the rules that say when lookups may see a change.
 //!
-//! For each change, the caller checks it ([`Ledger::check_batch`], [`Ledger::accepts_inventory`]), stores it, calls
-//! [`Ledger::begin`], and sends the invalidations. It passes the acknowledgements to [`Ledger::acknowledge`], and calls
-//! [`Ledger::advance`] until the change is exposed. It must send what the ledger returns for a frontend in the order
-//! of the calls (R7). `docs/internals/leases.md` explains the numbered rules.
+//! Frontends cache stocks. If the catalog showed a new quantity while a cache still returned the old one, a client
+//! could see the quantity go back. So a change has two steps. It is *applied* when the catalog has stored it, and
+//! *exposed* when lookups return it. In between, the change is *pending*, and waits until no cache can return the old
+//! value.
+//!
+//! The [`Ledger`] does no I/O and reads no clock. The caller passes the time and sends the messages, so a model checker
+//! can run the same code as the server.
+//!
+//! # The parts
+//!
+//! - `incoming.rs` checks what the leader publishes.
+//! - `grants.rs` keeps the leases that the catalog has from the leader.
+//! - `caches.rs` keeps the lease of each frontend, and the names of the stocks that its cache may hold.
+//!
+//! # Invariants
+//!
+//! The numbers are those of the lease rules in `docs/internals/leases.md`.
+//!
+//! - At most one change is pending.
+//! - A frontend's lease never outlasts the catalog's own (R2).
+//! - After a start, the catalog is *silent* for one lease duration plus the margin: it exposes nothing and grants
+//!   nothing, because frontends may still have leases from the previous process (R6).
+//! - The caller sends each frontend its messages in the order in which the ledger has returned them (R7).
+//! - A change is exposed only when every frontend that may have cached one of its stocks has acknowledged the
+//!   invalidation, or when the leases that this frontend had before are over (R8).
+//! - The copy only moves forward (R9), unless the leader finds that it does not match the log (R11).
+//!
+//! # An example
+//!
+//! Frontends A and B have cached a stock with a quantity of 100. A trade lowers it to 97.
+//!
+//! ```text
+//! check_batch      the batch continues the copy, so the caller stores it
+//! begin            returns invalidations for A and B, which the caller sends
+//! acknowledge(A)   A has dropped the stock; B does not respond
+//! advance          Waits until the end of B's lease; lookups still return 100
+//! advance          after that time: Exposed; lookups return 97
+//! reply            tells the leader that the trade is exposed
+//! ```
+//!
+//! Begin reading at [`Ledger::begin`] and [`Ledger::advance`].
 
 mod caches;
 mod grants;
@@ -30,26 +66,31 @@ use caches::Caches;
 use grants::Grants;
 pub use messages::{Advance, BatchVerdict, Change, InventoryCopy, StockUpdate};
 
-/// See the module documentation.
+/// The catalog's stocks, leases and knowledge of the frontends' caches. It decides when a change becomes visible to
+/// lookups, and which frontend gets a lease.
 #[derive(Debug, Clone)]
 pub struct Ledger {
     leases: LeaseConfig,
-    /// Invariant: `applied >= exposed`, and equal while no change is pending.
+    /// The log index up to which changes are stored. It is above `exposed` only while a change is pending.
     applied: u64,
+    /// The log index up to which lookups see changes.
     exposed: u64,
     /// The stocks as of `exposed`.
     stocks: BTreeMap<StockName, Stock>,
-    /// Of `stocks`.
+    /// The checksum of `stocks`, with which the leader verifies this copy.
     checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
     grants: Grants,
     caches: Caches,
-    /// Until then, frontends may hold leases from before the start (R6).
+    /// Until this time, frontends may still have leases from an earlier catalog process. So the catalog exposes nothing
+    /// and grants nothing before it (lease rule R6).
     silent_until: MonotonicTime,
 }
 
 impl Ledger {
+    /// Creates the ledger of a catalog that starts at `now` with the stored `copy`. The ledger begins silent, until all
+    /// leases from an earlier process have ended.
     pub fn new(leases: LeaseConfig, copy: InventoryCopy, now: MonotonicTime) -> Self {
         let silence = leases.granted(leases.ttl());
         Self {
@@ -85,7 +126,7 @@ impl Ledger {
         self.caches.by_id.values().filter(|cache| cache.lease_end > now).count()
     }
 
-    /// An exposed stock, even if it was removed.
+    /// Returns the stock `name` as of the exposed log index, even if the stock has been removed.
     pub fn record(&self, name: StockName) -> Option<&Stock> {
         self.stocks.get(&name)
     }
@@ -95,12 +136,12 @@ impl Ledger {
         self.stocks.len()
     }
 
-    /// A frontend has opened a link, with an empty cache.
+    /// Registers a frontend's new link, whose cache is empty, and returns the id of that cache.
     pub fn connect(&mut self) -> CacheId {
         self.caches.open()
     }
 
-    /// The link has closed. That does not end its lease.
+    /// Records that a frontend's link has closed. Its lease stays valid, because the frontend may still use its cache.
     pub fn disconnect(&mut self, cache: CacheId) {
         self.caches.close(cache);
     }
@@ -110,13 +151,15 @@ impl Ledger {
         self.caches.forget_past(now);
     }
 
-    /// The frontend has emptied its cache and stops.
+    /// Forgets a frontend that has emptied its cache and is stopping. No change waits for its lease any more.
     pub fn leave(&mut self, cache: CacheId) {
         self.caches.by_id.remove(&cache);
     }
 
-    /// Applies a change that was checked and stored. A later [`Self::advance`] exposes it. Returns the invalidations to
-    /// send, also to frontends without a lease, because they keep their entries for the next one.
+    /// Makes a checked and stored change the pending one. A later [`Self::advance`] exposes it.
+    ///
+    /// Returns the invalidations to send. Frontends without a lease get them too, because they keep their cached stocks
+    /// and use them again under their next lease.
     ///
     /// # Panics
     /// If another change is pending, or the change would move the copy back.
@@ -129,10 +172,11 @@ impl Ledger {
         invalidations
     }
 
-    /// Gives up the copy (R11), and returns the change that empties it and all caches.
+    /// Gives up the copy, because it does not match the leader's log (lease rule R11). Returns the change that empties
+    /// the copy and all caches; the caller must store it and pass it to [`Self::begin`].
     ///
-    /// The catalog then behaves as after a start with an empty disk (R6). So even a false alarm cannot make a lookup
-    /// return an older value.
+    /// The catalog then behaves as after a start with an empty disk: it is silent until all leases have ended. So even
+    /// a false alarm cannot make a lookup return an older value.
     pub fn discard(&mut self, now: MonotonicTime) -> Change {
         assert!(self.pending.is_none(), "a change is exposed before the next one begins");
         self.silent_until = now.plus(self.leases.granted(self.leases.ttl()));
@@ -141,7 +185,8 @@ impl Ledger {
         Change::to_empty()
     }
 
-    /// Handles an acknowledgement. [`Self::take_prefetches`] returns the stocks in `prefetch` later.
+    /// Records that a frontend has handled an invalidation. `prefetch` names the stocks whose new values the frontend
+    /// wants; [`Self::take_prefetches`] returns them once the change is exposed.
     pub fn acknowledge(&mut self, cache: CacheId, prefetch: Vec<StockName>) {
         self.caches.acknowledge(cache);
         self.caches.get(cache).prefetch = prefetch;
@@ -152,7 +197,8 @@ impl Ledger {
         self.caches.awaited(now).map(|(cache, _)| cache).collect()
     }
 
-    /// Exposes the pending change if no frontend can show the old values any more (R8).
+    /// Makes the pending change visible to lookups, if no frontend can return the old values any more (lease rule R8).
+    /// Otherwise it returns the time at which to try again.
     pub fn advance(&mut self, now: MonotonicTime) -> Advance {
         self.caches.forget_past(now);
         if self.pending.is_none() {
@@ -183,7 +229,8 @@ impl Ledger {
         }
     }
 
-    /// The new values that frontends have asked for. There are none while a change is pending.
+    /// Returns the new values that each frontend has asked for, and records that its cache holds them. Returns nothing
+    /// while a change is pending.
     pub fn take_prefetches(&mut self) -> Vec<(CacheId, Vec<Stock>)> {
         if self.pending.is_some() {
             return Vec::new();
@@ -222,7 +269,7 @@ impl Ledger {
         if now < self.silent_until { None } else { self.grants.longest(self.exposed, now) }
     }
 
-    /// Whether the exposed stocks are current at `now`.
+    /// Whether the catalog may answer lookups with current values at `now`, and if not, why.
     pub fn serving(&self, now: MonotonicTime) -> Serving {
         if now < self.silent_until {
             Serving::Silent
@@ -235,12 +282,13 @@ impl Ledger {
         }
     }
 
-    /// An exposed stock.
+    /// Returns the stock `name` as lookups see it, or `None` if it is unknown or removed.
     pub fn stock(&self, name: StockName) -> Option<&Stock> {
         self.stocks.get(&name).filter(|stock| stock.is_listed())
     }
 
-    /// Reads one exposed stock for a frontend.
+    /// Looks up a stock for a frontend. If the frontend may cache the result, this records that its cache holds the
+    /// stock, so that the next change of the stock invalidates it.
     pub fn fetch(&mut self, cache: CacheId, fetch: Fetch, now: MonotonicTime) -> Reading<Option<Stock>> {
         let reading = self.peek(fetch.name, now);
         // The invalidation of a changing stock has been sent already, so nothing would remove the old value from the
@@ -253,7 +301,7 @@ impl Ledger {
         Reading { cacheable, ..reading }
     }
 
-    /// Reads one exposed stock for somebody who does not cache it.
+    /// Looks up a stock for a reader that will not cache the result.
     pub fn peek(&self, name: StockName, now: MonotonicTime) -> Reading<Option<Stock>> {
         Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving: self.serving(now) }
     }
@@ -267,7 +315,8 @@ impl Ledger {
         Reading { value: stocks, index: self.exposed, cacheable: false, serving: self.serving(now) }
     }
 
-    /// The reply to a publish request. While the catalog is silent after its start, it reports nothing as exposed (R6).
+    /// Builds the reply that tells the leader how far the copy is applied and exposed. While the catalog waits for
+    /// leases from before its start, it reports nothing as exposed (lease rule R6).
     pub fn reply(&self, now: MonotonicTime) -> PublishReply {
         let exposed = if now < self.silent_until { 0 } else { self.exposed };
         PublishReply { applied: self.applied, exposed, checksum: self.checksum, needs_inventory: false }

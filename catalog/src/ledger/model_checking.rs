@@ -7,7 +7,7 @@ use bazaar_protocol::MonotonicTime;
 use super::Ledger;
 
 impl Ledger {
-    /// Removes what has no effect after `now`.
+    /// Removes expired leases and sets past times to zero, so that states which behave alike from `now` on are equal.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.forget_past(now);
         self.caches.forget_past(now);
@@ -21,7 +21,8 @@ impl Ledger {
     }
 }
 
-/// Leaves out the settings, which do not change.
+/// Hashes the state for the model checker. The settings never change and the checksum follows from the stocks, so both
+/// are left out.
 impl Hash for Ledger {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.applied, self.exposed, self.silent_until).hash(state);

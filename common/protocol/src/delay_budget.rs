@@ -1,4 +1,9 @@
-//! Limits how much the holder of a lease can delay trades (R10 in `docs/internals/leases.md`). Without I/O.
+//! Limits how much the holder of a lease can delay trades. This code does no I/O.
+//!
+//! A trade waits until the catalog and the frontends have acknowledged its change, so the slowest of them would set the
+//! speed of all trades. The granter of a lease therefore adds up the delays of each holder as a *debt*, which shrinks
+//! over time. A holder with too much debt is *suspended*: it gets no lease for a while, so trades stop waiting for it.
+//! This is lease rule R10 in `docs/internals/leases.md`, where TTL also means the duration of a lease.
 //!
 //! The leader keeps a budget for the catalog, and the catalog one for each frontend. A budget only refuses leases, so a
 //! wrong decision costs speed and never correctness.
@@ -7,17 +12,19 @@ use std::time::Duration;
 
 use crate::{api::leases::HolderStatus, config::LeaseConfig, monotonic_time::MonotonicTime};
 
-/// A delay is paid off after this multiple of it, so a holder can delay trades for 4 % of the time.
+/// A delay is forgotten after this many times its own length. So in the long run, a holder can delay trades for 4 % of
+/// the time.
 const PAYOFF_FACTOR: u32 = 25;
-/// A holder is suspended when it owes more than this fraction of the TTL.
+/// A holder is suspended when its recent delays add up to more than the lease duration divided by this number.
 const BURST_TTL_DIVISOR: u32 = 4;
-/// The shortest suspension, in TTLs.
+/// The shortest suspension, as a multiple of the lease duration.
 const SUSPENSION_TTLS_MIN: u32 = 3;
-/// A busy machine lets a healthy process wait about this long for a core.
+/// The extra delay for which a nearby holder is not blamed, because a busy machine lets a healthy process wait about
+/// this long for a core.
 const JITTER: Duration = Duration::from_millis(15);
-/// Load may delay a near holder by this multiple of the usual time.
+/// Under load, a nearby holder may be late by this multiple of the usual delay without being blamed.
 const LOAD_FACTOR: u32 = 3;
-/// That delay is at most this fraction of the TTL.
+/// The allowance for load (see [`LOAD_FACTOR`]) is at most the lease duration divided by this number.
 const LOAD_TTL_DIVISOR: u32 = 8;
 /// A holder within this round trip is never too far away, however quick commits are.
 const NEAR: Duration = Duration::from_millis(5);
@@ -27,21 +34,24 @@ const NEAR: Duration = Duration::from_millis(5);
 pub struct Holder {
     /// Changes when the holder restarts.
     pub incarnation: u64,
-    /// The shortest recent round trip to it.
+    /// The shortest recent round trip between the granter and the holder.
     pub round_trip: Duration,
-    /// What a step of a trade takes without this holder, such as a commit. Its delays are compared with that.
+    /// How long a step of a trade, such as a commit, takes without this holder. The holder is blamed only for delays
+    /// beyond this time.
     pub usual: Duration,
 }
 
 impl Holder {
+    /// Whether the holder is so far away that its round trip alone would slow down every trade.
     fn is_far(&self) -> bool {
         self.round_trip > NEAR + self.usual * 3 / 2
     }
 }
 
-/// Delays that are not paid off yet: a leaky bucket.
+/// The sum of a holder's delays, which shrinks at a fixed rate (a leaky bucket).
 #[derive(Debug, Clone, Copy, Default)]
 struct Debt {
+    /// When the debt will have shrunk to zero.
     paid_at: MonotonicTime,
 }
 
@@ -50,15 +60,16 @@ impl Debt {
         self.paid_at = self.paid_at.max(now).plus(delay * PAYOFF_FACTOR);
     }
 
-    /// How long it takes until only `allowed` is left.
+    /// How long it takes from `now` until the debt has shrunk to `allowed`. Zero if it is not above that.
     fn time_above(self, allowed: Duration, now: MonotonicTime) -> Duration {
         self.paid_at.since(now).saturating_sub(allowed * PAYOFF_FACTOR)
     }
 }
 
+/// A period in which a holder gets no lease.
 #[derive(Debug, Clone, Copy)]
 struct Suspension {
-    /// The incarnation that caused it.
+    /// The incarnation of the holder's process that caused the suspension.
     incarnation: u64,
     /// Whether the holder owed little before, so that this may be a single failure.
     is_first: bool,
@@ -66,11 +77,11 @@ struct Suspension {
     length: Duration,
 }
 
-/// See the module documentation.
+/// Tracks how long one lease holder has delayed trades, and decides whether that holder may have a lease.
 #[derive(Debug, Clone)]
 pub struct DelayBudget {
     leases: LeaseConfig,
-    /// All that trades have waited. It decides how long a suspension is.
+    /// All delays that the holder has caused. This debt decides how long a suspension lasts.
     total: Debt,
     /// The delays since a suspension last began or ended. They decide when the next one begins.
     recent: Debt,
@@ -78,7 +89,7 @@ pub struct DelayBudget {
     /// When the holder last asked for a lease.
     asked_at: MonotonicTime,
     ticked_at: MonotonicTime,
-    /// The granter has run without a stall since then. Earlier delays may be its own.
+    /// When the granter's own last stall ended. The holder is not blamed for any time before that.
     running_since: MonotonicTime,
 }
 
@@ -96,8 +107,8 @@ impl DelayBudget {
         self.ticked_at = now;
     }
 
-    /// Records that the holder took `took` to acknowledge a change. Trades waited only for the part `waited` of that,
-    /// in which it had a lease.
+    /// Records that the holder needed the time `took` to acknowledge a change, and suspends the holder if its debt is
+    /// now too large. `waited` is the part of that time in which the holder had a lease, so that trades had to wait.
     pub fn charge(&mut self, holder: Holder, took: Duration, waited: Duration, now: MonotonicTime) {
         self.tick(now);
         let took = self.excess(holder, took, now);
@@ -105,7 +116,8 @@ impl DelayBudget {
         let burst = self.leases.ttl() / BURST_TTL_DIVISOR;
         let is_first = self.total.time_above(burst, now).is_zero();
         self.total.add(waited, now);
-        // A suspended holder is judged by what it would cost. Trying it out would cost another pause.
+        // Trades do not wait for a suspended holder, so count how long they would have waited. Giving it a lease to
+        // find out would cost another pause.
         self.recent.add(if self.is_suspended() { took } else { waited }, now);
         if self.recent.time_above(burst, now).is_zero() {
             return;
@@ -139,7 +151,8 @@ impl DelayBudget {
         if delay > tolerance { delay - holder.usual } else { Duration::ZERO }
     }
 
-    /// Call this for each request for a lease. Returns whether the holder may have one.
+    /// Records a request for a lease, and returns whether the holder may have one. This ends a suspension that is over,
+    /// unless the holder is still too far away. Call it for every request.
     pub fn admits(&mut self, holder: Holder, now: MonotonicTime) -> bool {
         let late = now.since(self.asked_at).saturating_sub(self.leases.renew_every());
         self.asked_at = now;
@@ -165,7 +178,7 @@ impl DelayBudget {
         now.since(self.asked_at)
     }
 
-    /// The status of a connected holder.
+    /// Describes a connected holder for operators: its round trip, and whether it has stopped renewing or is suspended.
     pub fn status(&self, round_trip: Option<Duration>, now: MonotonicTime) -> HolderStatus {
         let problem = if self.silent_for(now) > self.leases.ttl() {
             Some("does not renew its lease; check its host and network".into())

@@ -89,7 +89,7 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// The HTTP status.
+    /// The HTTP status code of a response with this kind of error.
     pub fn status(self) -> u16 {
         match self {
             Self::InvalidRequest => 400,
@@ -138,7 +138,7 @@ impl ErrorKind {
         }
     }
 
-    /// The kind as in JSON.
+    /// The name of this kind in JSON, such as `stock_not_found`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::InvalidRequest => "invalid_request",
@@ -258,7 +258,8 @@ pub struct LineError {
 }
 
 impl ApiError {
-    /// A message of more than [`MESSAGE_BYTES_MAX`] loses its middle.
+    /// Creates an error with the HTTP status of `kind`. A message longer than [`MESSAGE_BYTES_MAX`] is cut in the
+    /// middle.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             code: kind.status(),
@@ -278,11 +279,12 @@ impl ApiError {
         Self::new(ErrorKind::InvalidRequest, message)
     }
 
+    /// The error for a write that is refused because the disks of the replicas are nearly full.
     pub fn no_space() -> Self {
         Self::new(ErrorKind::NoSpace, "the disks of the replicas are nearly full; when they have room, try again")
     }
 
-    /// For requests that need a newer cluster version.
+    /// The error for a request that needs a newer cluster version than the cluster has so far.
     pub fn upgrading() -> Self {
         let message = "the cluster is being upgraded; this request works when all replicas run the new version";
         Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
@@ -294,11 +296,12 @@ impl ApiError {
         self
     }
 
-    /// Sets the outcome for a client whose trade failed before a leader decided it.
+    /// Sets the `outcome` of a request that has failed before a leader decided it.
     ///
-    /// Between processes, `not_applied` describes one attempt. For a client it describes the key, and only a leader knows
-    /// what became of earlier attempts. So the outcome is unknown if the request `may_be_retry`, which every request with
-    /// the client's own key may be.
+    /// This attempt may have had no effect, but the client needs to know whether *any* attempt with its key had one,
+    /// and only a leader can tell. So the outcome is `unknown` if the request `may_be_retry`, which is true of every
+    /// request whose key the client has chosen. Otherwise the outcome is `not_applied`, unless the error has one
+    /// already.
     #[must_use]
     pub fn undecided(mut self, may_be_retry: bool) -> Self {
         if may_be_retry {
@@ -320,6 +323,7 @@ impl ApiError {
         self
     }
 
+    /// The error for a request whose idempotency key was already used for a different request.
     pub fn key_reused() -> Self {
         Self::new(ErrorKind::KeyReused, "another trade already used this idempotency key; use a new key for each trade")
             .with_outcome(CommitStatus::NotApplied)
@@ -395,8 +399,10 @@ impl From<InvalidValue> for ApiError {
     }
 }
 
-/// Messages quote the client's input, and escaping can make that seven times as long. Without a limit, clients that do not
-/// read their errors could fill the memory with them.
+/// Cuts the middle out of a message that is longer than [`MESSAGE_BYTES_MAX`].
+///
+/// Messages quote the client's input, and escaping can make that seven times as long. Without a limit, clients that do
+/// not read their errors could fill the server's memory.
 fn shortened(message: String) -> String {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message;
@@ -407,6 +413,7 @@ fn shortened(message: String) -> String {
     format!("{start}…{end}")
 }
 
+/// How error messages describe a valid socket address.
 pub(crate) const SOCKET_ADDRESS: &str = "an IP address with a port, such as 127.0.0.1:8080";
 
 /// Rephrases what serde says about a wrong value: `invalid type: string "5s", expected u64` becomes

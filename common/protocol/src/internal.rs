@@ -1,5 +1,14 @@
-//! The messages that processes exchange over links. `bazaar_server::link` explains the transport, and `docs/internals/leases.md`
-//! the numbered lease rules (R1, R2 and so on). Replicas have further messages among themselves.
+//! The messages that processes exchange over links. `bazaar_server::link` explains the transport.
+//!
+//! Each kind of link is named after its handshake, and has one message type for each direction:
+//!
+//! | handshake | opened by | to | sends | receives |
+//! |---|---|---|---|---|
+//! | [`ClientHello`] | a frontend or the catalog | a replica | [`ToReplica`] | [`StatusReport`], and replies |
+//! | [`CatalogHello`] | the catalog | a replica | [`CatalogToReplica`] | [`ReplicaToCatalog`] |
+//! | [`CacheHello`] | a frontend | the catalog | [`FrontendToCatalog`] | [`CatalogToFrontend`] |
+//!
+//! Replicas have further messages among themselves. `docs/internals/leases.md` has the numbered lease rules.
 
 use std::{marker::PhantomData, net::SocketAddr, time::Duration};
 
@@ -30,16 +39,16 @@ pub trait Protocol: Serialize + DeserializeOwned {
     const UP_BYTES_MAX: usize;
     /// The messages from the process that has dialed.
     type Up: Serialize + DeserializeOwned + Send + 'static;
-    /// The messages to it.
+    /// The messages to the process that has dialed.
     type Down: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// The field that makes a message a call. It names the caller that waits for a `T`.
+/// The field of a message that asks for a reply of type `T`. Its number identifies the waiting caller on the link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct ReplyTo<T>(pub u64, pub PhantomData<fn(T)>);
 
-/// An [`ApiError`] in a reply. It has only the fields that a replica sets for a whole call.
+/// An [`ApiError`] in the form in which a replica sends it over a link, when it refuses a whole call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     kind: ErrorKind,
@@ -59,7 +68,7 @@ impl From<Refusal> for ApiError {
     }
 }
 
-/// Opens a link on which a frontend or the catalog uses a replica.
+/// The handshake of a link on which a frontend or the catalog sends operations, queries and health checks to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientHello {
     /// Whether the replica sends its status: at once, whenever it changes, and after each health check.
@@ -73,6 +82,7 @@ impl Protocol for ClientHello {
     type Down = StatusReport;
 }
 
+/// What a frontend or the catalog sends to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToReplica {
     /// Asks for a [`StatusReport`]. A frontend names its public listener, under which `bazaar status` lists it.
@@ -81,11 +91,13 @@ pub enum ToReplica {
         /// The sender's own warnings, which the replica shows with its health.
         warnings: Vec<String>,
     },
+    /// Asks the leader to put these operations into the log, and to reply with its decisions.
     Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
+    /// Asks the leader to run these queries, and to reply with one result for each.
     Read(Vec<Query>, ReplyTo<Result<Vec<QueryResult>, Refusal>>),
     /// The frontend reaches this replica but not the leader, so this replica should offer to take over.
     Lead,
-    /// The frontend shuts down, so its silence will not be a fault.
+    /// The frontend is shutting down, so the replica should not report it as lost when its link closes.
     Leave,
 }
 
@@ -98,9 +110,10 @@ pub struct StatusReport {
     pub term: u64,
     /// Whether a leader accepts trades, or a follower keeps up with its leader.
     pub ready: bool,
-    /// It leads, but no quorum has stored its entries for seconds. It still answers reads, and trades wait.
+    /// Whether the replica leads, but no quorum has stored its entries for seconds. It still answers reads, and trades
+    /// wait.
     pub is_stalled: bool,
-    /// It leads, and refuses new writes because disks are nearly full.
+    /// Whether the replica leads, and refuses new writes because disks are nearly full.
     pub no_space: bool,
     /// On the leader: the age of the newest message that a quorum has acknowledged.
     pub quorum_ack_age_ms: Option<u64>,
@@ -108,8 +121,8 @@ pub struct StatusReport {
     pub voters: Vec<ServiceAddress>,
 }
 
-/// The leader's response to a list of operations, after their entry is committed, applied and
-/// released.
+/// The leader's response to a list of operations. It is sent after their log entry is committed and applied, and when
+/// no cache can return an older quantity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
     pub log_index: u64,
@@ -117,10 +130,11 @@ pub struct Submitted {
     pub decisions: Vec<Decision>,
 }
 
-/// The stocks that the committed entries in `(previous, through]` have changed.
+/// A message from the leader to the catalog, with the stocks that the log entries after `previous` and up to `through`
+/// have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishBatch {
-    /// The catalog applies the batch only if its copy is at exactly this log index (R9).
+    /// The catalog applies the batch only if its copy is at exactly this log index, so that it misses no change.
     pub previous: u64,
     /// The log index of the copy after the batch.
     pub through: u64,
@@ -135,7 +149,7 @@ impl PublishBatch {
     }
 }
 
-/// All stocks at one log index (R9).
+/// All stocks at one log index. The leader sends this when a batch cannot bring the catalog's copy up to date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventorySnapshot {
     /// The log index of the snapshot.
@@ -148,16 +162,17 @@ pub struct InventorySnapshot {
 pub struct PublishReply {
     /// The log index of the catalog's copy, whether the request changed it or not. The next batch must start here.
     pub applied: u64,
-    /// The last log index visible to readers (R8).
+    /// The log index up to which lookups see the changes. No cache can return an older value.
     pub exposed: u64,
-    /// Of the stocks in the copy. The leader believes the reply only if it had the same stocks at `applied` (R11).
+    /// The checksum of the stocks in the copy. The leader believes the reply only if its own stocks had the same
+    /// checksum at the index `applied` (lease rule R11).
     pub checksum: StocksChecksum,
-    /// The batch started at the right log index, but a change was invalid or did not continue the version in the copy.
-    /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R9).
+    /// Whether the catalog needs an [`InventorySnapshot`] to continue. The batch started at the right log index, but a
+    /// change was invalid or did not continue the version in the copy, so the catalog applied nothing.
     pub needs_inventory: bool,
 }
 
-/// Opens the link on which the leader grants leases to the catalog, and publishes changes.
+/// The handshake of the link on which the leader grants leases to the catalog, and publishes changed stocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogHello {
     /// A random number that tells a restarted catalog from the earlier one.
@@ -174,10 +189,11 @@ impl Protocol for CatalogHello {
 /// What the catalog sends over its connection to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogToReplica {
-    /// Sent at fixed intervals. The lease starts at `asked_at`, a time of the catalog's clock. A replica that grants
-    /// none does not respond.
+    /// Asks for a lease, at fixed intervals. The lease will count from `asked_at`, a time of the catalog's clock. A
+    /// replica that grants no lease does not respond.
     Renew { asked_at: Duration },
-    /// The response to a batch or an inventory. The time for which the catalog waited for frontends is not its fault.
+    /// The response to a batch or an inventory. The leader subtracts `waited_for_frontends` when it judges whether the
+    /// catalog is slow.
     Published { reply: PublishReply, waited_for_frontends: Duration },
 }
 
@@ -189,17 +205,19 @@ pub enum ReplicaToCatalog {
         asked_at: Duration,
         grant: LeaseGrant,
     },
-    /// `commit_time` is what recent commits took. The catalog compares the delays of frontends with it (R10).
+    /// The stocks that have changed. `commit_time` is how long recent commits took; the catalog compares the delays of
+    /// frontends with it, to find those that slow down trades.
     Batch {
         batch: PublishBatch,
         commit_time: Duration,
     },
     Inventory(InventorySnapshot),
-    /// The copy does not come from this log (R11). The catalog empties it, and replies as to a batch.
+    /// Tells the catalog to empty its copy, which does not match the leader's log (lease rule R11). The catalog replies
+    /// as it does to a batch.
     DiscardCopy,
 }
 
-/// Leader to a joining replica, `POST /admin/join` on its admin listener.
+/// The body of `POST /admin/join`, with which the leader tells a new replica the cluster that it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     pub cluster_id: String,
@@ -212,7 +230,8 @@ pub struct JoinReply {
     pub incarnation: u64,
 }
 
-/// A replica with damaged data to the leader, `POST /admin/rejoin` on its admin listener. It names the sender.
+/// The body of `POST /admin/rejoin`, which a replica with damaged data sends to the leader in order to be repaired.
+/// Each variant has the id of the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejoinRequest {
     /// Asks whether the cluster has a quorum without the sender. Changes nothing.
@@ -222,28 +241,31 @@ pub enum RejoinRequest {
 }
 
 impl RejoinRequest {
+    /// The id of the replica that has sent this request.
     pub fn replica(self) -> ReplicaId {
         let (Self::Confirm(id) | Self::Replace(id)) = self;
         id
     }
 }
 
-/// The leader's response to [`RejoinRequest`]. The replica may have lost the cluster's id with its files.
+/// The leader's response to [`RejoinRequest`]. It names the cluster, because the replica may have lost that id with its
+/// files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinReply {
     pub cluster_id: String,
 }
 
-/// The leader's grant (R1, R2).
+/// A lease from the leader, which permits the catalog to answer lookups for a limited time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// Counted from when the catalog sent its request.
+    /// How long the lease lasts, counted from when the catalog sent its request.
     pub duration: Duration,
     /// The catalog may use the lease only after it has exposed this log index.
     pub floor: u64,
 }
 
-/// Opens the link to the catalog that a frontend's cache belongs to (R7).
+/// The handshake of a frontend's link to the catalog. The frontend's cache belongs to this link, and is emptied when
+/// the link closes (lease rule R7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheHello {
     /// A random number that tells a restarted frontend from the earlier one.
@@ -260,9 +282,11 @@ impl Protocol for CacheHello {
     type Down = CatalogToFrontend;
 }
 
+/// What a frontend sends to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FrontendToCatalog {
-    /// Sent at fixed intervals, also without a cache. A lease starts at `asked_at`, a time of the frontend's clock.
+    /// Asks for a lease, which will count from `asked_at`, a time of the frontend's clock. A frontend sends this at
+    /// fixed intervals even if it wants no lease, because the response says whether the catalog is serving.
     Renew { asked_at: Duration, wants_lease: bool },
     /// The frontend has handled the oldest invalidation that it had not acknowledged. It wants the new values of at
     /// most [`PREFETCHES_MAX`] of its stocks.
@@ -273,7 +297,8 @@ pub enum FrontendToCatalog {
     Leave,
 }
 
-/// The frontend must handle these in order (R7).
+/// What the catalog sends to a frontend. The frontend must handle these messages in order, or it could cache an old
+/// value after the invalidation of that value (lease rule R7).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CatalogToFrontend {
     /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`. Without a new lease, an earlier one stays
@@ -310,16 +335,17 @@ pub struct Fetch {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Reading<T> {
     pub value: T,
-    /// The exposed log index.
+    /// The log index as of which the value was read.
     pub index: u64,
-    /// Whether the frontend may cache the value: the catalog will invalidate it before it changes (R8).
+    /// Whether the frontend may cache the value. If so, the catalog will send an invalidation before the value changes.
     pub cacheable: bool,
     /// Whether the value is current.
     pub serving: Serving,
 }
 
 impl<T> Reading<T> {
-    /// Fails with `catalog_unavailable` if the value is useless even for a client that accepts an old one.
+    /// Fails with `catalog_unavailable` if the catalog's copy is still empty. Such a reading is useless even for a
+    /// client that accepts an old value.
     pub fn check_has_stocks(&self) -> Result<(), ApiError> {
         if self.index == 0 {
             // An empty copy would report every stock as not found.
@@ -333,11 +359,11 @@ impl<T> Reading<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Serving {
     Yes,
-    /// Leases from before the start may still be valid (R6).
+    /// The catalog has just started or discarded its copy, and waits until all earlier leases have ended.
     Silent,
     /// The catalog has no valid lease.
     NoLease,
-    /// The catalog has a lease, but has not exposed the lease's floor yet (R2).
+    /// The catalog has a lease, but may not use it until it has exposed the log index that the lease names.
     Behind,
 }
 
@@ -360,12 +386,12 @@ impl Serving {
     }
 }
 
-/// Most lookups in one [`FrontendToCatalog::Fetch`].
+/// The largest number of lookups in one [`FrontendToCatalog::Fetch`].
 pub const FETCHES_MAX: usize = 256;
-/// Most names in one [`FrontendToCatalog::Acknowledge`].
+/// The largest number of stock names in one [`FrontendToCatalog::Acknowledge`].
 pub const PREFETCHES_MAX: usize = 960;
 
-/// Header names.
+/// The names of the HTTP headers that the servers and the client share.
 pub mod headers {
     /// On the catalog's responses: the log index at which the response was current.
     pub const LOG_INDEX: &str = "x-log-index";
@@ -378,6 +404,6 @@ pub mod headers {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
     /// `true` if the response repeats the outcome of an earlier request with the same key.
     pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
-    /// `hit`, `miss` or `bypass`.
+    /// On a frontend's response to a lookup: how the cache was used (`hit`, `miss` or `bypass`).
     pub const CACHE: &str = "x-cache";
 }

@@ -1,4 +1,43 @@
-//! What processes say to each other.
+//! What the processes of the stock bazaar say to each other and to their clients.
+//!
+//! Three kinds of servers and the command `bazaar` must agree on every message. So each message is defined once, here,
+//! and both its sender and its receiver use that definition. The business rules are in `bazaar_shop`, and the code that
+//! moves the bytes is in `bazaar_server`.
+//!
+//! # The parts
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`api`] | The JSON bodies of the HTTP interfaces. |
+//! | [`internal`], [`query`] | The binary messages on the links between our servers. |
+//! | [`error`] | The one error type that clients see. |
+//! | [`config`] | The files that operators write. |
+//! | [`status`] | What processes report about themselves, and what that means for the cluster. |
+//! | [`delay_budget`], [`monotonic_time`] | The arithmetic of leases that several servers share. |
+//! | [`limits`], [`text`] | The sizes of requests, and operations as text for people. |
+//!
+//! # Invariants
+//!
+//! - Nothing here opens a socket or a file.
+//! - Binary messages carry no field names, so the order of fields and variants is part of the format.
+//! - The error of a failed trade says whether the trade may have happened ([`CommitStatus`]).
+//!
+//! # An example
+//!
+//! A trade passes through these types:
+//!
+//! ```text
+//! client   -> frontend   api::TradeBody                 JSON
+//! frontend -> leader     internal::ToReplica::Submit    binary
+//! leader   -> catalog    internal::PublishBatch         binary
+//! catalog  -> leader     internal::PublishReply         binary
+//! leader   -> frontend   internal::Submitted            binary
+//! frontend -> client     api::OrderView, or ApiError    JSON
+//! ```
+//!
+//! # Where to begin reading
+//!
+//! Read [`api::TradeBody`] and [`ApiError`] for the view of a client, and [`internal`] for that of the servers.
 
 pub mod api;
 pub mod config;
@@ -18,5 +57,5 @@ pub use crate::{
     monotonic_time::MonotonicTime,
 };
 
-/// Replica ids start at 1.
+/// The id of an order replica, as in the configuration. Ids start at 1.
 pub type ReplicaId = u64;

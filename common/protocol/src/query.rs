@@ -1,7 +1,8 @@
 //! Reads of the replicated state. Each kind of query has its own type of output.
 //!
-//! Queries of different kinds travel to the leader in one request, so that one quorum round confirms them all. On the way
-//! they are a [`Query`], and their outputs a [`QueryResult`]; [`TypedQuery`] converts at both ends.
+//! Queries of different kinds travel to the leader in one request, so that the leader has to confirm its leadership
+//! only once for all of them. On the way they are a [`Query`], and their outputs a [`QueryResult`]; [`TypedQuery`]
+//! converts at both ends.
 
 use std::ops::{Bound, Deref};
 
@@ -38,34 +39,35 @@ impl Deref for ReadOrder {
     }
 }
 
-/// The order with this number.
+/// A query for the order with this number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderByNumber(pub u64);
 
-/// The outcome stored for a key, with its order if it is that of an accepted trade.
+/// A query for the outcome of an idempotency key. For an accepted trade, the output also has the order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutcomeByKey(pub IdempotencyKey);
 
-/// Up to `limit` orders with numbers above `after`.
+/// A query for up to `limit` orders with numbers above `after`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrdersAfter {
     pub after: u64,
     pub limit: usize,
 }
 
-/// The order with the highest number.
+/// A query for the order with the highest number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewestOrder;
 
-/// Up to `limit` listed stocks in name order. For lookups while the catalog is unavailable.
+/// A query for up to `limit` listed stocks in name order. Frontends use it for lookups while the catalog is
+/// unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StocksFrom {
     pub from: Bound<StockName>,
     pub limit: usize,
 }
 
-/// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the
-/// leader's index is far behind its orders.
+/// A query for up to `limit` orders of a stock or an account, with numbers between `after` and `before` (both
+/// exclusive). The output is `None` while the leader's search index is far behind its orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindOrders {
     pub name: Option<StockName>,
@@ -76,19 +78,23 @@ pub struct FindOrders {
     pub limit: usize,
 }
 
+/// The output of [`FindOrders`]: one page of orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundOrders {
-    /// With both a name and an account, there can be fewer than the limit although more follow.
+    /// The matching orders. If the query names both a stock and an account, a page can have fewer than the limit
+    /// although more follow.
     pub orders: Vec<ReadOrder>,
     /// The `after` of the next page, or its `before` if the newest come first. `None` on the last page.
     pub next: Option<u64>,
     pub log_index: u64,
 }
 
+/// A query for the basket with this id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasketById(pub u64);
 
-/// Up to `limit` events with numbers above `after`. A page ends early when its events are about many stocks.
+/// A query for up to `limit` events with numbers above `after`. A page ends early when its events are about many
+/// stocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindEvents {
     pub name: Option<StockName>,
@@ -99,11 +105,12 @@ pub struct FindEvents {
     pub limit: usize,
 }
 
+/// The output of [`FindEvents`]: one page of events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundEvents {
     pub events: Vec<Event>,
-    /// The time of the event after which the search began. By this, a frontend notices that its copy of the feed does not
-    /// come from this log.
+    /// The time of the event after which the search began. A frontend compares it with its own copy of that event, to
+    /// notice if its copy of the feed comes from another log.
     pub previous_time: Option<Timestamp>,
     /// The `after` of the next page; `None` on the last page.
     pub next: Option<u64>,
@@ -111,11 +118,11 @@ pub struct FoundEvents {
     pub end: Progress,
 }
 
-/// Why the basket with this key was rejected.
+/// A query for the lines that made the basket with this idempotency key fail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedLinesOf(pub IdempotencyKey);
 
-/// Up to `limit` positions of an account, in name order.
+/// A query for up to `limit` positions of an account, in the order of the stocks' names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionsOf {
     pub account: AccountId,
@@ -123,11 +130,12 @@ pub struct PositionsOf {
     pub limit: usize,
 }
 
-/// The stocks, including removed ones, that the entries after this log index have changed, as of the page's log index.
-/// There is no page if the leader no longer has these changes in memory.
+/// A query for the stocks that have changed after this log index, including removed ones. The output is `None` if the
+/// leader no longer has these changes in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StocksChangedAfter(pub u64);
 
+/// A part of a longer list, as the output of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T> {
     pub items: Vec<T>,
@@ -138,7 +146,7 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// The first `limit` items. Takes one more from `items`, to learn whether more follow.
+    /// Builds a page from the first `limit` items. It takes one more from `items`, to learn whether more follow.
     pub fn new(items: impl IntoIterator<Item = T>, limit: usize, log_index: u64) -> Self {
         let mut rest = items.into_iter();
         Self { items: rest.by_ref().take(limit).collect(), more: rest.next().is_some(), log_index }
@@ -149,6 +157,7 @@ impl<T> Page<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueryResult(bytes::Bytes);
 
+/// A query together with the type of its output. The leader encodes the output, and the sender of the query decodes it.
 pub trait TypedQuery: Clone + Into<Query> {
     type Output: Serialize + DeserializeOwned;
 
@@ -156,6 +165,8 @@ pub trait TypedQuery: Clone + Into<Query> {
         QueryResult(codec::encode(output).into())
     }
 
+    /// Decodes the leader's result for this query.
+    ///
     /// # Errors
     /// `internal` if the bytes are corrupt.
     fn decode_output(&self, result: &QueryResult) -> Result<Self::Output, ApiError> {
@@ -164,6 +175,7 @@ pub trait TypedQuery: Clone + Into<Query> {
     }
 }
 
+/// Defines the enum [`Query`] from a list of query types, and implements [`TypedQuery`] for each of them.
 macro_rules! queries {
     ($($variant:ident($query:ty) -> $output:ty,)*) => {
         /// Any query. Add new variants at the end, because their position is their code in requests.
@@ -199,24 +211,26 @@ queries! {
     Events(FindEvents) -> FoundEvents,
 }
 
-/// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
+/// The number of items that a basket counts as in [`Query::items_max`], since its real size is not known in advance.
+/// This limits a response to 64 baskets, or 10 MB.
 const BASKET_ITEMS: usize = 16;
 
 impl Query {
-    /// The largest number of orders or stocks in the output, but at least 1.
+    /// How much of a request this query uses up, counted in orders or stocks that it may return; at least 1. The
+    /// queries of one request may add up to [`READS_ORDERS_MAX`].
     pub fn items_max(&self) -> usize {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
             Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
             Self::Find(FindOrders { name: Some(_), account, .. }) if *account != AccountFilter::Any => READS_ORDERS_MAX,
             Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
-            // There can be more, so it gets a request to itself.
+            // Any number of stocks may have changed, so this query gets a request to itself.
             Self::Changed(_) => READS_ORDERS_MAX,
             Self::Basket(_) | Self::Rejected(_) => BASKET_ITEMS,
             Self::Events(FindEvents { name: None, account: AccountFilter::Any, since: None, limit, .. }) => {
                 (*limit).max(8 * BASKET_ITEMS)
             }
-            // It may search.
+            // A query with a filter may have to search many events, so it gets a request to itself.
             Self::Events(_) => READS_ORDERS_MAX,
             Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
         }

@@ -9,10 +9,10 @@ use bazaar_shop::{
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// All but the unreserved characters of RFC 3986.
+/// The characters that must be escaped in a URL: all but the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The text as one segment of a path, or as the value of a query parameter.
+/// Escapes the text, so that it can be one segment of a path or the value of a query parameter.
 pub fn url_encoded(text: &str) -> impl Display {
     utf8_percent_encode(text, RESERVED)
 }
@@ -27,7 +27,7 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// What `bazaar log` calls an entry of such operations.
+/// The word with which `bazaar log` labels an entry that has this kind of operation, such as `trades`.
 pub fn kind(operation: &Operation) -> &'static str {
     match operation {
         Operation::Trade(_) => "trades",
@@ -37,7 +37,7 @@ pub fn kind(operation: &Operation) -> &'static str {
     }
 }
 
-/// As in `bazaar log`: `buy 3 GameStart`.
+/// Describes an operation in a few words for `bazaar log`, such as `buy 3 GameStart`.
 pub fn describe(operation: &Operation) -> String {
     match operation {
         Operation::Trade(Trade { side, quantity, name, .. }) => format!("{side} {quantity} {name}"),
@@ -66,7 +66,7 @@ pub fn describe(operation: &Operation) -> String {
     }
 }
 
-/// The command that makes this change.
+/// The `bazaar stocks` command that makes this change, quoted so that a user can paste it into a shell.
 pub fn command_line(listing: &Listing) -> String {
     let (verb, values, flags) = match listing.change {
         ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
@@ -92,12 +92,12 @@ pub fn command_line(listing: &Listing) -> String {
     }
 }
 
-/// The subcommand of `bazaar stocks`.
+/// The subcommand of `bazaar stocks` that makes this update: `lower` or `set`.
 fn verb(update: &Update) -> &'static str {
     if matches!(update.quantity, Some(QuantityChange::Lower(_))) { "lower" } else { "set" }
 }
 
-/// What follows the name in that command.
+/// The arguments that follow the stock's name in the `bazaar stocks` command for this update.
 fn arguments(update: &Update) -> String {
     let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
     let quantity = match update.quantity {
@@ -118,6 +118,7 @@ fn arguments(update: &Update) -> String {
         + &flag("if-version", update.version)
 }
 
+/// Formats ` --name value` with its leading space, or nothing if there is no value.
 fn flag(name: &str, value: Option<impl Display>) -> String {
     value.map(|value| format!(" --{name} {value}")).unwrap_or_default()
 }

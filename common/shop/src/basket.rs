@@ -8,10 +8,10 @@ use crate::{
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
 };
 
-/// An accepted basket. Only a held one can change, until its hold ends.
+/// An accepted basket: trades that happen together. A basket can change only while it is an open hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basket {
-    /// Rises from 1. A restore skips ids, so that none names two baskets.
+    /// Ids count up from 1. A restore from a backup skips some, so that no id ever names two baskets.
     pub id: u64,
     /// The key of the request that made it. Its scope names the token that owns the basket.
     pub key: IdempotencyKey,
@@ -45,12 +45,12 @@ pub struct PricedLine {
     pub quantity: Quantity,
     /// The price per unit when these units were bought or first held.
     pub price: Cents,
-    /// A manager has set the price, so it belongs to this line and not to its units.
+    /// Whether a manager has set `price`. If the hold is changed, such a price does not pass to the new lines.
     pub has_own_price: bool,
 }
 
 impl Basket {
-    /// Buys minus sells.
+    /// What the customer pays: the amount of all buys minus that of all sells. It can be negative.
     pub fn total(&self) -> Total {
         let amount = |line: &PricedLine| {
             let amount = i128::from(line.price.get()) * i128::from(line.quantity.get());
@@ -60,6 +60,6 @@ impl Basket {
     }
 }
 
-/// The lines that made a basket fail, by their position from 0.
+/// The lines that made a basket fail, each with its index (from 0) and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedLines(pub Vec<(usize, Rejection)>);

@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The first byte of every record.
 pub const RECORD_VERSION: u8 = 1;
 
-/// Callers must not replace a record that they cannot read with a default: they reject the message, or stop.
+/// Why bytes cannot be read as a record. A caller must reject the message or stop, and never use a default instead.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error("corrupt record: no data")]
@@ -21,6 +21,7 @@ pub enum DecodeError {
     Trailing(usize),
 }
 
+/// Encodes a value as a record: the version byte, then the value in postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     encode_into(&mut bytes, value);
@@ -33,7 +34,7 @@ pub fn encode_into<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     postcard::serialize_with_flavor(value, Append(bytes)).expect("all records can be serialized");
 }
 
-/// Postcard's own `to_extend` copies byte by byte.
+/// Lets postcard append whole slices to a vector. Its own `to_extend` is slower, because it copies byte by byte.
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Append<'_> {

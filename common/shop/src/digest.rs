@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{codec, inventory::Stock, order::Order};
 
-/// Fits a digest and an order with a key of usual length.
+/// The size of the stack buffer in which a digest and an order are hashed together. It fits an order with a key of
+/// usual length; larger orders take a slower path.
 const CHAINED_BYTES: usize = 256;
 
-/// Replicas with equal digests at the same order number have the same orders.
+/// A hash over all orders up to some number. Replicas with equal digests at the same number have the same orders.
 ///
 /// `digest(n) = BLAKE3(digest(n - 1) || order n)`, with 32 zero bytes at number 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
@@ -56,17 +57,19 @@ impl fmt::Debug for Digest {
 pub struct StocksChecksum(u64);
 
 impl StocksChecksum {
+    /// Computes the checksum of these stocks. Their order does not matter.
     pub fn of<'a>(stocks: impl IntoIterator<Item = &'a Stock>) -> Self {
         Self(stocks.into_iter().map(hash_stock).fold(0, u64::wrapping_add))
     }
 
-    /// Accounts for a changed stock, or for a new one if there is no `before`.
+    /// Updates the checksum for a stock that has changed from `before` to `after`. For a new stock, `before` is `None`.
     pub fn replace(&mut self, before: Option<&Stock>, after: &Stock) {
         self.0 = self.0.wrapping_sub(before.map_or(0, hash_stock)).wrapping_add(hash_stock(after));
     }
 }
 
-/// Does not use the trait `Hash`, whose results may differ between machines and between versions of Rust.
+/// Hashes all fields of a stock. It avoids the trait `Hash`, whose results may differ between machines and between
+/// versions of Rust.
 fn hash_stock(stock: &Stock) -> u64 {
     let Stock {
         name,

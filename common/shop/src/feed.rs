@@ -12,6 +12,7 @@ use crate::{
     values::{AccountId, Reference, Side, StockName, Timestamp},
 };
 
+/// One entry of the feed: an order, or another change of a stock or a hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "nearly all events are orders")]
 pub enum Event {
@@ -34,7 +35,7 @@ pub enum EventType {
 }
 
 impl EventType {
-    /// As in JSON.
+    /// The name of this type in JSON, such as `hold_made`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Order => "order",
@@ -48,9 +49,11 @@ impl EventType {
     }
 }
 
-/// An event that is not an order. Only these have a record of their own.
+/// An event about a hold, or about a manager's change of a stock. Such events are stored as records of their own,
+/// whereas the event of an order is the order itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherEvent {
+    /// The position of this event in the feed.
     pub progress: Progress,
     pub kind: EventType,
     pub time: Timestamp,
@@ -61,7 +64,7 @@ pub struct OtherEvent {
     pub basket: Option<u64>,
     /// The deadline of the hold.
     pub expires: Option<Timestamp>,
-    /// After a change by a manager.
+    /// If a manager has changed a stock: the stock after that change.
     pub stock: Option<Stock>,
     /// One for each stock that the event is about, in name order.
     pub changes: Vec<UnitChange>,
@@ -83,7 +86,8 @@ pub struct UnitChange {
 }
 
 impl UnitChange {
-    /// The changes when a hold has the lines `after` in place of `before`.
+    /// How the held units of each stock change when a hold's lines go from `before` to `after`. Pass an empty `before`
+    /// for a new hold, and an empty `after` for one that ends.
     pub fn of_hold(before: &[PricedLine], after: &[PricedLine]) -> Vec<Self> {
         let mut held = BTreeMap::new();
         for (lines, sign) in [(before, -1), (after, 1)] {
@@ -96,7 +100,7 @@ impl UnitChange {
 }
 
 impl Event {
-    /// Up to and including this event. So `events` is its number.
+    /// How many events and orders the feed has up to and including this event.
     pub fn progress(&self) -> Progress {
         match self {
             Self::Order(order) => Progress { events: order.number + order.other_events, orders: order.number },
@@ -104,6 +108,7 @@ impl Event {
         }
     }
 
+    /// The number of this event in the feed, from 1.
     pub fn number(&self) -> u64 {
         self.progress().events
     }
@@ -115,6 +120,7 @@ impl Event {
         }
     }
 
+    /// The name of the token whose request caused this event, if there was one.
     pub fn token(&self) -> Option<&str> {
         match self {
             Self::Order(order) => order.key.scope(),
@@ -129,6 +135,7 @@ impl Event {
         }
     }
 
+    /// How this event changes the units of each stock that it is about.
     pub fn changes(&self) -> Vec<UnitChange> {
         match self {
             Self::Order(order) => {
@@ -139,7 +146,7 @@ impl Event {
         }
     }
 
-    /// Its size, as a number of orders.
+    /// The size of this event, for limiting pages: 1 for an order, and otherwise the number of stocks that it is about.
     pub fn weight(&self) -> usize {
         match self {
             Self::Order(_) => 1,

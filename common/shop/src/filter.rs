@@ -18,10 +18,12 @@ pub enum AccountFilter {
 }
 
 impl AccountFilter {
+    /// Whether an item that belongs to `account`, or to no account, passes this filter.
     pub fn matches(&self, account: Option<&AccountId>) -> bool {
         *self == Self::Any || self.named() == account
     }
 
+    /// The account that this filter selects, if it selects exactly one.
     pub fn named(&self) -> Option<&AccountId> {
         if let Self::Account(account) = self { Some(account) } else { None }
     }
@@ -33,10 +35,10 @@ impl From<Option<AccountId>> for AccountFilter {
     }
 }
 
-/// Up to `limit` held baskets with ids above `after`. A page ends early when its baskets have many lines.
+/// A query for up to `limit` open holds with ids above `after`. A page ends early when its baskets have many lines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenHolds {
-    /// The name of the token that made them. If it is given, the account is ignored.
+    /// Selects the holds that were made with the token of this name. If it is given, `account` is ignored.
     pub token: Option<String>,
     pub account: AccountFilter,
     pub after: u64,

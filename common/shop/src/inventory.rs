@@ -10,6 +10,7 @@ use crate::{
     values::{Cents, Quantity, Side, StockName},
 };
 
+/// Something that the shop sells, with its price, its units and the rules for trading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stock {
     pub name: StockName,
@@ -25,7 +26,7 @@ pub struct Stock {
     /// Sells and managers cannot raise `on_hand` above this; returns can. `None` stands for [`STOCK_QUANTITY_MAX`].
     pub max_quantity: Option<u64>,
     pub is_removed: bool,
-    /// What open holds have reserved. After a count, it can exceed `on_hand`.
+    /// The units that open holds have reserved. This can exceed `on_hand` if a manager has lowered that.
     pub held: u64,
     pub sellers: Sellers,
     /// The most that one account may own and hold together.
@@ -41,6 +42,7 @@ pub struct Stock {
 pub struct AccountPosition {
     /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
     pub quantity: i64,
+    /// The units that the account's open holds have reserved.
     pub held: u64,
 }
 
@@ -63,12 +65,12 @@ impl Stock {
         }
     }
 
-    /// What can be bought now.
+    /// The units that can be bought now: those on hand that no hold has reserved.
     pub fn quantity(&self) -> u64 {
         self.on_hand.saturating_sub(self.held)
     }
 
-    /// The units that are held but do not exist.
+    /// How many more units are held than are on hand. This is 0 unless a manager has lowered the stock below its holds.
     pub fn shortfall(&self) -> u64 {
         self.held.saturating_sub(self.on_hand)
     }
@@ -79,6 +81,7 @@ impl Stock {
         if self.on_hand > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
     }
 
+    /// Rejects a request that requires another version than the one that the stock has.
     fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
         match required {
             Some(version) if version != self.version => Err(Rejection::StockChanged { version: self.version }),
@@ -86,8 +89,8 @@ impl Stock {
         }
     }
 
-    /// Whether clients find the stock. A removed one keeps its record, so that no version is used again when it is listed
-    /// again.
+    /// Whether the stock is on the market, which means that it has not been removed. A removed stock keeps its record,
+    /// so that its versions continue if it is listed again.
     pub fn is_listed(&self) -> bool {
         !self.is_removed
     }
@@ -177,12 +180,12 @@ pub enum Rejection {
     BasketChanged,
 }
 
-/// The ways in which units move.
+/// The ways in which units move between a stock, its holds and an account. The *shelf* is the stock's `on_hand`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Movement {
     /// From the shelf to the account for a buy, and back for a sell or a return.
     Trade(Side),
-    /// From the account, but not to the shelf.
+    /// A return whose units leave the account but are not put back on the shelf, for example because they are broken.
     Discard,
     /// Reserves units on the shelf.
     Hold,
@@ -208,7 +211,8 @@ impl Balances {
         Ok(self.moved(Movement::Trade(trade.side), trade.quantity))
     }
 
-    /// The rule for every buy, sell and hold.
+    /// Checks whether a buy, a sell or a hold is allowed, and returns the first rule that it breaks. The stock must be
+    /// listed and open, the price within the client's limit, and the quantity within the limits of stock and account.
     pub fn check(&self, line: &Line) -> Result<(), Rejection> {
         let stock = &self.stock;
         let quantity = line.quantity.get();
@@ -234,6 +238,7 @@ impl Balances {
         if self.stock.is_listed() { Ok(()) } else { Err(Rejection::StockNotFound) }
     }
 
+    /// Rejects a buy that would exceed the limit per account, or the units that are available.
     fn check_buy(&self, quantity: u64) -> Result<(), Rejection> {
         if let (Some(max), Some(position)) = (self.stock.max_per_account, self.position) {
             // Held units count. Otherwise an account could hold its limit many times, and confirm all of these holds.
@@ -248,8 +253,8 @@ impl Balances {
         Ok(())
     }
 
-    /// What a sell and a return have in common. Without the check of the position, an owner could sell a ticket and also
-    /// return it, which would make two of one.
+    /// Rejects a sell or a return of more units than the account owns, unless anyone may sell the stock. Without this
+    /// check, an owner could sell a ticket and also return it, and the shop would then have that ticket twice.
     fn check_owned(&self, quantity: u64) -> Result<(), Rejection> {
         if let Some(position) = self.position
             && self.stock.sellers != Sellers::Anyone
@@ -262,14 +267,18 @@ impl Balances {
         Ok(())
     }
 
-    /// Decides a return. No rule of the stock stops a refund. Also returns whether the units are on the shelf again.
+    /// Decides a return of `quantity` units. Returns the new balances, and whether the units were put back on sale.
+    ///
+    /// A return succeeds even if the stock is closed, removed or at its maximum. It is rejected only if the stock
+    /// requires sellers to own their units, and the account no longer does.
     pub fn take_back(self, quantity: Quantity, restock: bool) -> Result<(Self, bool), Rejection> {
         self.check_owned(quantity.get())?;
         let restock = restock && self.stock.is_listed() && self.stock.on_hand + quantity.get() <= STOCK_QUANTITY_MAX;
         Ok((self.moved(if restock { Movement::Trade(Side::Sell) } else { Movement::Discard }, quantity), restock))
     }
 
-    /// Decides the confirmation of held units. It fails only if a count has left too few: then the first one gets them.
+    /// Decides the purchase of held units, and returns the new balances. It is rejected only if a manager has lowered
+    /// the stock so far that too few units exist. In that case, the holds that are confirmed first get the units.
     pub fn confirm(self, quantity: Quantity) -> Result<Self, Rejection> {
         if quantity.get() > self.stock.on_hand {
             return Err(Rejection::InsufficientQuantity { available: self.stock.on_hand });
@@ -277,10 +286,11 @@ impl Balances {
         Ok(self.moved(Movement::Confirm, quantity))
     }
 
-    /// Moves units without asking any rule.
+    /// Returns the balances after moving `quantity` units, with the stock's version raised by one. It checks no rule,
+    /// so the caller must have done that.
     ///
     /// # Panics
-    /// If the shelf or the holds have fewer units than leave them.
+    /// If the movement takes more units than are on hand or held.
     #[must_use]
     pub fn moved(mut self, movement: Movement, quantity: Quantity) -> Self {
         let units = quantity.get().cast_signed();
@@ -308,7 +318,7 @@ impl Balances {
 }
 
 impl Line {
-    /// Rejects a price that is worse than the limit.
+    /// Rejects a price above the line's limit for a buy, or below it for a sell.
     pub fn check_limit(&self, price: Cents) -> Result<(), Rejection> {
         let is_worse = |limit: Cents| if self.side == Side::Buy { price > limit } else { price < limit };
         if self.limit_price.is_some_and(is_worse) { Err(Rejection::PriceLimit { price }) } else { Ok(()) }
@@ -321,8 +331,8 @@ pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> 
     Ok(Balances { stock, position: None }.trade(trade)?.stock)
 }
 
-/// Decides a listing change and returns the new state of the stock. `records` is the number of stocks, including removed
-/// ones.
+/// Decides a request to list, change or remove a stock, and returns the new state of the stock. `records` is the number
+/// of all stocks, including removed ones.
 pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
     let listed = stock.copied().filter(Stock::is_listed).ok_or(Rejection::StockNotFound);
     let new = |price, quantity| match stock {
@@ -353,11 +363,12 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
     Ok(Stock { version, counted_version: if keeps_units { changed.counted_version } else { version }, ..changed })
 }
 
+/// Returns the stock with the fields of `update` applied. The caller checks the maximum and raises the version.
 fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
     stock.check_version(update.version)?;
     let on_hand = match update.quantity {
         None => stock.on_hand,
-        // That must not make up the units of a shortfall.
+        // Nothing is to be available. If fewer units exist than are held, this must not create the missing ones.
         Some(QuantityChange::Available(0)) => stock.on_hand.min(stock.held),
         Some(QuantityChange::Available(quantity)) => quantity.saturating_add(stock.held),
         Some(QuantityChange::Count { on_hand, since: None }) => on_hand,

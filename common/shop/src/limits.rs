@@ -1,4 +1,4 @@
-//! The limits of values and of the state. Each name ends with its unit.
+//! The limits of values and of the state.
 
 pub const STOCK_NAME_BYTES_MAX: usize = 64;
 pub const ACCOUNT_BYTES_MAX: usize = 64;
@@ -7,16 +7,18 @@ pub const KEY_BYTES_MAX: usize = 255;
 pub const REFERENCE_CHARS_MAX: usize = 64;
 pub const TOKEN_NAME_BYTES_MAX: usize = 32;
 pub const TRADE_QUANTITY_MAX: u64 = 1_000_000_000;
-/// Limits a stock's quantity and its trade volume. JSON numbers below 2^53 are exact.
+/// The largest quantity and trade volume of a stock. It is below 2^53, so JSON numbers represent it exactly.
 pub const STOCK_QUANTITY_MAX: u64 = 1_000_000_000_000_000;
-/// Exact as a JSON number with two decimals.
+/// The highest price per unit. Every price up to it is exact as a JSON number with two decimals.
 pub const PRICE_CENTS_MAX: u64 = 100_000_000_000;
 pub const BASKET_LINES_MAX: usize = 2_048;
-/// A request about a basket counts as this many lines, until the leader says that the basket has more. All replicas must
-/// use the same number: changing it needs a new cluster version.
+/// The number of lines that a request about an existing basket is assumed to touch, when queues and log entries are
+/// sized. For a larger basket, the frontend must send the request again with the real number. All replicas must use the
+/// same value: changing it needs a new cluster version.
 pub const BASKET_LINES_USUAL: u16 = 64;
-/// A week.
+/// The longest time for which a hold can be made or extended: one week.
 pub const HOLD_SECONDS_MAX: u32 = 604_800;
-/// Open holds in a cluster. Replicas keep their deadlines in memory, and their lines on disk.
+/// The largest number of open holds in a cluster. It is limited because replicas keep all deadlines in memory.
 pub const HOLDS_MAX: usize = 250_000;
+/// The largest number of stocks in a cluster, including removed ones.
 pub const STOCKS_MAX: usize = 200_000;

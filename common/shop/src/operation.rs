@@ -19,12 +19,13 @@ pub struct Command {
     pub version: ClusterVersion,
     /// When the leader received the operations.
     pub time: Timestamp,
-    /// Decided in order, each on its own. An entry without operations ends the holds that have expired.
+    /// The operations, which are decided in order and independently. A command without operations is a *sweep*: it ends
+    /// holds that have expired.
     pub operations: Vec<Operation>,
 }
 
 impl Command {
-    /// A command of the newest version, with the earliest time.
+    /// Creates a command with the newest cluster version and the time 0, which suits tests and examples.
     pub fn new(operations: Vec<impl Into<Operation>>) -> Self {
         let operations = operations.into_iter().map(Into::into).collect();
         Self { version: version::NEWEST, time: Timestamp::from_millis(0), operations }
@@ -42,7 +43,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// All operations share one key space.
+    /// The idempotency key of this operation. All kinds of operations share one key space, so a key that was used for a
+    /// trade cannot be used for a basket.
     pub fn key(&self) -> &IdempotencyKey {
         match self {
             Self::Trade(trade) => &trade.key,
@@ -53,8 +55,8 @@ impl Operation {
         }
     }
 
-    /// Tells a retry from another request with the same key. It covers what the client sent, and nothing that the service
-    /// has added. It is stored, so it must never change for a given request.
+    /// A hash of the request, which tells a retry from a different request with the same key. It covers what the client
+    /// sent, and nothing that the service has added. It is stored, so it must never change for a given request.
     pub fn fingerprint(&self) -> u64 {
         match self {
             Self::Trade(trade) => trade.fingerprint(),
@@ -77,7 +79,8 @@ impl Operation {
         }
     }
 
-    /// The leader proposes only operations that pass, because apply relies on it.
+    /// Checks the limits that the types cannot express. Apply relies on them, so the leader proposes only operations
+    /// that pass this check.
     ///
     /// # Errors
     /// If a number of lines or a duration is out of range, or a hold contains a sell.
@@ -91,7 +94,8 @@ impl Operation {
         }
     }
 
-    /// The work of applying it, as a number of trades; at least 1. Queues and log entries are bounded by it.
+    /// Estimates the work of applying this operation, where a single trade counts as 1. Queues and log entries limit
+    /// the sum of these weights.
     pub fn weight(&self) -> usize {
         match self {
             Self::Trade(_) | Self::Listing(_) | Self::Return(_) => 1,
@@ -113,7 +117,7 @@ impl From<Listing> for Operation {
     }
 }
 
-/// A trade with its idempotency key. [`bazaar_protocol::api::KeyedTradeBody`] describes the fields.
+/// A request to buy or sell units of one stock, with its idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trade {
     pub key: IdempotencyKey,
@@ -121,19 +125,22 @@ pub struct Trade {
     #[serde(rename = "type")]
     pub side: Side,
     pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
     pub limit_price: Option<Cents>,
+    /// A price per unit that a manager has set in place of the stock's price.
     pub price: Option<Cents>,
+    /// If this is set, the trade is rejected unless the stock has this version.
     pub stock_version: Option<u64>,
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
-    /// The client has not named the account; its token is bound to it.
+    /// Whether the frontend has taken `account` from the client's token, because the request named none.
     pub is_account_implied: bool,
     /// See [`crate::Order::legacy_side`].
     pub legacy_side: Option<Box<str>>,
 }
 
 impl Trade {
-    /// A trade at any price.
+    /// Creates a trade without a price limit, an account or a reference.
     pub fn new(key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) -> Self {
         Self {
             key,
@@ -150,6 +157,7 @@ impl Trade {
         }
     }
 
+    /// This trade as a line of a basket, so that trades and baskets can share their rules.
     pub fn line(&self) -> Line {
         Line {
             name: self.name,
@@ -160,7 +168,8 @@ impl Trade {
         }
     }
 
-    /// See [`Operation::fingerprint`].
+    /// A hash of what the client has sent, which tells a retry from a different request. See
+    /// [`Operation::fingerprint`].
     pub fn fingerprint(&self) -> u64 {
         let Self {
             key: _,
@@ -200,7 +209,7 @@ pub struct NewBasket {
     pub key: IdempotencyKey,
     pub lines: Vec<Line>,
     pub account: Option<AccountId>,
-    /// See [`Trade::is_account_implied`].
+    /// Whether the frontend has taken `account` from the client's token, because the request named none.
     pub is_account_implied: bool,
     pub reference: Option<Reference>,
     /// Reserves quantities and prices for this long, instead of making orders at once.
@@ -214,6 +223,7 @@ fn validate_count(count: usize) -> Result<(), InvalidValue> {
     Err(InvalidValue(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")))
 }
 
+/// Checks the number of lines, and that a hold contains only buys.
 fn validate_lines(lines: &[Line], is_held: bool) -> Result<(), InvalidValue> {
     validate_count(lines.len())?;
     match lines.iter().position(|line| is_held && line.side == Side::Sell) {
@@ -242,15 +252,17 @@ pub struct BasketRequest {
 }
 
 impl BasketRequest {
-    /// The largest basket for which queues and log entries have made room. Apply does not read a larger one.
+    /// The number of lines that this request counts as in queues and log entries. If the basket has more, apply does
+    /// not execute the request, and asks for a retry with the real number.
     pub fn lines_max(&self) -> u16 {
         self.lines.unwrap_or(0).max(BASKET_LINES_USUAL)
     }
 }
 
+/// What a [`BasketRequest`] does with its basket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BasketAction {
-    /// With a total, only if the basket has it.
+    /// Turns a hold into orders. If `total` is given, the basket must have exactly that total.
     Confirm {
         total: Option<Total>,
     },
@@ -260,7 +272,8 @@ pub enum BasketAction {
         lines: Option<Vec<Line>>,
         hold_seconds: Option<u32>,
     },
-    /// Returns these lines of a confirmed basket, all or none. Without lines, all that is left of its buys.
+    /// Returns these lines of a confirmed basket, all or none. Without `lines`, it returns all bought units that have
+    /// not been returned yet.
     Return {
         lines: Option<Vec<ReturnedLine>>,
         restock: bool,
@@ -278,7 +291,7 @@ pub struct ReturnedLine {
 }
 
 impl BasketAction {
-    /// As in the command line.
+    /// The name of this action on the command line, such as `confirm`.
     pub fn verb(&self) -> &'static str {
         match self {
             Self::Confirm { .. } => "confirm",
@@ -297,7 +310,8 @@ impl BasketAction {
         }
     }
 
-    /// See [`Operation::validate`].
+    /// Checks the number of lines and the duration. Also rejects a change that is empty or has a sell, and a return
+    /// that names a line twice.
     pub fn validate(&self) -> Result<(), InvalidValue> {
         match self {
             Self::Confirm { .. } | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
@@ -335,11 +349,12 @@ pub struct Return {
 /// Which baskets and orders the sender of a request may change. The scope of the request's key names its token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Actor {
-    /// All of them. Without tokens, everyone is an administrator.
+    /// The sender may change any basket or order. In a cluster without tokens, every sender is an administrator.
     Admin,
-    /// Those that were made with the same token.
+    /// The sender may change the baskets and orders that were made with the same token.
     Token,
-    /// Like [`Self::Token`], and those of other accounts are not found.
+    /// Like [`Self::Token`], for a token that is bound to this account. Baskets and orders of other accounts are
+    /// reported as not found.
     Bound(AccountId),
 }
 
@@ -378,8 +393,10 @@ pub struct Listing {
     pub reference: Option<Reference>,
 }
 
+/// What a [`Listing`] does with its stock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListingChange {
+    /// Puts a new or removed stock on the market.
     List {
         price: Cents,
         quantity: u64,
@@ -423,9 +440,10 @@ pub struct Update {
 /// A change of the units on hand. It can leave fewer than are held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuantityChange {
-    /// Makes this many available, beside those that are held.
+    /// Sets the units that can be bought. Held units come on top of this number.
     Available(u64),
-    /// So many exist now, or existed at the reading `since`.
+    /// Sets the units on hand to the result of a count. With `since`, the count was taken at an earlier version of the
+    /// stock, and the sales and returns after that version are applied to it.
     Count {
         on_hand: u64,
         since: Option<Since>,
@@ -451,7 +469,8 @@ impl Listing {
     }
 }
 
-/// The first eight bytes of a BLAKE3 hash. `kind` differs between operations.
+/// Hashes the fields of a request to the first eight bytes of BLAKE3. Each kind of operation passes its own `kind`, so
+/// that different operations with equal fields get different hashes.
 fn fingerprint(kind: u8, fields: &impl Serialize) -> u64 {
     let hash = blake3::hash(&codec::encode(&(kind, fields)));
     u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))

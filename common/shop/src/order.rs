@@ -26,25 +26,27 @@ pub struct Order {
     pub price: Cents,
     /// The stock's version after this order.
     pub stock_version: u64,
+    /// The index of the log entry that made this order.
     pub log_index: u64,
     /// When the leader received the trade.
     pub time: Timestamp,
     /// The client's own text.
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
-    /// The id of the basket of which it is a line.
+    /// The id of the basket, if this order is a line of one.
     pub basket: Option<u64>,
     /// The number of the buy that this sell returns.
     pub returns: Option<u64>,
     /// False for a return that has not added its units to the stock.
     pub restock: bool,
-    /// How many events before this order were not orders. With its number, that gives its place in the feed.
+    /// How many events before this order were not orders. Adding `number` gives the order's event number in the feed.
     pub other_events: u64,
 }
 
 impl Order {
-    /// The order of an accepted trade. Apply stores it, and the frontend builds it again for its response, which saves a
-    /// read. Only apply knows `log_index` and `other_events`, so they are 0 here. Clients see neither.
+    /// Builds the order of an accepted trade. Apply calls this to store the order, and the frontend calls it to respond
+    /// without reading the order. `log_index` and `other_events` are left at 0: apply sets them, and clients see
+    /// neither.
     pub fn of_trade(
         trade: &Trade,
         key: IdempotencyKey,
@@ -84,9 +86,10 @@ pub enum Outcome {
         number: u64,
         stock_version: u64,
     },
+    /// A stock was listed, changed or removed.
     Listed {
         stock_version: u64,
-        /// See [`crate::Stock::shortfall`].
+        /// How many more units are held than are on hand after the change.
         shortfall: u64,
     },
     Rejected(Rejection),
@@ -94,7 +97,7 @@ pub enum Outcome {
     Basket {
         id: u64,
     },
-    /// The lines that failed have a record of their own.
+    /// Lines of a basket were rejected. The list of these lines is stored in a separate row.
     BasketRejected,
     /// Lines of a basket were returned, as `count` orders from the number `first` on. The total is negative.
     Returned {
@@ -107,7 +110,7 @@ pub enum Outcome {
 /// The outcome stored for a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredOutcome {
-    /// Tells a retry from another request with the same key.
+    /// The hash of the request that first used the key. It tells a retry from a different request with the same key.
     pub fingerprint: u64,
     pub log_index: u64,
     pub outcome: Outcome,
@@ -138,7 +141,8 @@ pub enum Decision {
     BasketRejected(RejectedLines),
     /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
     NoSpace,
-    /// The basket has more lines than the request has made room for. Nothing is stored; the frontend sends it again.
+    /// The basket has `lines` lines, which is more than the request has declared. Nothing is stored, and the frontend
+    /// sends the request again with this number.
     RetryWithLineCount { lines: u16 },
 }
 
@@ -154,6 +158,7 @@ impl Decision {
         }
     }
 
+    /// Whether this decision repeats the stored outcome of an earlier request.
     pub fn is_replay(&self) -> bool {
         matches!(self, Self::Replayed(_))
     }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | 1 | everything in the first release |
 
+/// The number that says which operations and rules all replicas of a cluster support.
 pub type ClusterVersion = u8;
 
 /// Every cluster has at least this version.
@@ -15,8 +16,10 @@ pub const FIRST: ClusterVersion = 1;
 /// The newest version that this program can apply.
 pub const NEWEST: ClusterVersion = 1;
 
-/// The version to which a cluster can be raised, if any. `members` has the newest version of each member's program, or
-/// `None` for a member that does not respond. Such a member may still run an old program, which a newer entry would stop.
+/// Returns the version to which the cluster can be raised from `current`, or `None` if it must stay.
+///
+/// `members` has the newest version that each member supports, or `None` for a member that does not respond. Such a
+/// member prevents the raise, because it may run an old program that cannot apply newer entries.
 pub fn next(current: ClusterVersion, members: &[Option<ClusterVersion>]) -> Option<ClusterVersion> {
     // `None` sorts before every version.
     let common = members.iter().copied().min()??;

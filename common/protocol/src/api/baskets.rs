@@ -32,6 +32,7 @@ pub struct BasketBody {
 }
 
 impl BasketBody {
+    /// Turns this body into the operation for the log, with the request's idempotency key.
     pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
         let Self { lines, account, reference, hold_seconds } = self;
         let lines = lines.into_iter().map(Line::from).collect();
@@ -90,7 +91,8 @@ pub struct BasketView {
 }
 
 impl BasketView {
-    /// Hides the key from clients that sent another token.
+    /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token has made the
+    /// basket, its key is replaced by a placeholder.
     pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
         let total = basket.total();
         let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
@@ -197,7 +199,8 @@ pub struct BasketReturn {
 }
 
 impl BasketReturn {
-    /// From the fields of [`bazaar_shop::Outcome::Returned`].
+    /// Builds the result of a return that has made `count` orders, numbered from `first`. The arguments are the fields
+    /// of [`bazaar_shop::Outcome::Returned`].
     pub fn new(first: u64, count: u64, total_cents: i128) -> Self {
         Self { orders: (first..first + count).collect(), total: Total(total_cents) }
     }

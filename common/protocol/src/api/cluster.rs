@@ -94,7 +94,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// A replica of this program that is not ready, and has neither a log nor a leader.
+    /// The health of a replica that is not ready, and has neither a log nor a leader. Callers fill in what they know.
     pub fn new(id: ReplicaId, role: Role) -> Self {
         Self {
             id,
@@ -135,7 +135,7 @@ impl Health {
         self.role == Role::Joining && !self.problems.is_empty()
     }
 
-    /// The role in one word, or `damaged`.
+    /// The role as a lower-case word for people, or `damaged` if the replica cannot trust its data.
     pub fn role_name(&self) -> String {
         if self.is_damaged() { "damaged".into() } else { format!("{:?}", self.role).to_lowercase() }
     }
@@ -298,8 +298,8 @@ pub struct BootstrapView {
     pub hears_catalog: bool,
 }
 
-/// The prefix of the ids of clusters restored from a backup. Order numbers and versions issued after the backup can refer
-/// to different orders there.
+/// The prefix of the id of a cluster that was restored from a backup. Such a cluster issues again the order numbers and
+/// versions that came after the backup, so they can mean something else than before.
 pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// Whether an operator has restored or recovered `cluster` after `other` was created.
@@ -307,7 +307,7 @@ pub fn is_restored_after(cluster: &str, other: &str) -> bool {
     cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
 }
 
-/// What to do if the replicas lack the data of a cluster that another process remembers.
+/// The advice for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
 pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
      cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
 

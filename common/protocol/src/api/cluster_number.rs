@@ -6,7 +6,8 @@ use bazaar_shop::values::InvalidValue;
 
 use crate::api::RESTORED_CLUSTER;
 
-/// Replaces a required version of another cluster. Versions start at 1, so the leader rejects the operation.
+/// A stock version that no stock has, because versions start at 1. If a client requires a version from another cluster,
+/// this one is sent in its place, so that the leader rejects the operation.
 pub const NO_VERSION: u64 = 0;
 
 /// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
@@ -24,8 +25,9 @@ impl ClusterNumber {
     }
 }
 
-/// Whether the `current` cluster can take a client's number as one of its own. `named` is the cluster that the client
-/// sent with the number. Without one, a restored cluster must assume that the number is from before the restore.
+/// Whether an order number or a version that a client has sent can be taken as one from the `current` cluster. `named`
+/// is the cluster that the client sent with it. If the client named none, the answer is yes, unless the cluster was
+/// restored: the number could then be from before the restore.
 pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
     match named {
         Some(_) => named == current,
@@ -33,7 +35,8 @@ pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
     }
 }
 
-/// Whether the id of a cluster can be sent in a header.
+/// Whether `text` can be the id of a cluster: it is not empty and has only visible ASCII characters, so it fits in a
+/// header.
 pub fn is_cluster_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

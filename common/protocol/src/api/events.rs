@@ -43,7 +43,8 @@ pub struct EventView {
 }
 
 impl EventView {
-    /// For a reader whose token is called `scope`. `sees_all` says that it may read all accounts.
+    /// Builds the JSON form of an event for a reader whose token is called `scope`. Unless `sees_all` is set, it hides
+    /// the names of other tokens, and the reference of a manager's change.
     pub fn seen_by(event: &Event, scope: Option<&KeyScope>, sees_all: bool) -> Self {
         let token = event.token().filter(|token| sees_all || scope.is_some_and(|own| own.as_str() == *token));
         let common = Self {
@@ -68,7 +69,7 @@ impl EventView {
             },
             Event::Other(other) => Self {
                 kind: other.kind,
-                // That of a manager is not for the public.
+                // The reference of a manager's change of a stock is not public.
                 reference: if sees_all || other.stock.is_none() { other.reference.clone() } else { None },
                 basket: other.basket,
                 expires: other.expires,

@@ -15,6 +15,7 @@ pub struct HolderStatus {
 }
 
 impl HolderStatus {
+    /// The round trip in milliseconds, or `None` if the holder has no connection.
     pub fn round_trip_ms(&self) -> Option<f64> {
         self.round_trip_micros.map(|micros| micros as f64 / 1_000.0)
     }

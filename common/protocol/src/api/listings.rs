@@ -1,5 +1,5 @@
-//! `POST /admin/stocks`, which the catalog and the frontends both serve: its body, and how the leader's decision becomes
-//! its result. The change goes through the order log like a trade.
+//! `POST /admin/stocks`, which the catalog and the frontends both serve. This module parses the body, and turns the
+//! leader's decision into a result. The change goes through the order log like a trade.
 
 use std::sync::Arc;
 
@@ -30,10 +30,12 @@ pub const LISTING_ERRORS: [ErrorKind; 8] = [
     ErrorKind::StockHeld,
 ];
 
-/// The way from a process to the order leader.
+/// How a process reaches the order leader. The catalog and the frontend each implement this in their own way.
 pub trait Leader: Sync {
+    /// Returns the id of the cluster that this process belongs to.
     fn cluster(&self) -> impl Future<Output = Result<Arc<str>, ApiError>> + Send;
 
+    /// Sends a change of a stock to the leader, and returns the leader's decision.
     fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
 }
 
@@ -48,7 +50,8 @@ enum Action {
     Set,
 }
 
-/// A [`crate::api::admin::ListingRequest`] with the fields of all actions, so that an error can say which ones its action needs.
+/// The body of `POST /admin/stocks` as a server parses it. Clients write it as a [`crate::api::admin::ListingRequest`].
+/// This type accepts the fields of all actions, so that an error can say which fields the chosen action needs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListingBody {
@@ -71,12 +74,14 @@ pub struct ListingBody {
     pub reference: Option<Reference>,
 }
 
-/// Tells null, which becomes `Some(None)`, from a missing field.
+/// Deserializes a field for which null has a meaning. Null becomes `Some(None)`, while a missing field stays `None`.
 fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
 
 impl ListingBody {
+    /// Converts the body to the change that it asks for.
+    ///
     /// # Errors
     /// `invalid_request` if the fields do not fit the action.
     pub fn change(&self) -> Result<ListingChange, ApiError> {
@@ -131,10 +136,15 @@ impl ListingBody {
     }
 }
 
-/// Whether the key had been decided before, and the result.
+/// The result of a change of a stock. The Boolean is true if the result repeats that of an earlier request with the
+/// same key.
 pub type Decided = (bool, Result<ListingReceipt, ApiError>);
 
-/// Submits a change. `named` is the cluster from which the client has the version that it requires (ADR 0016).
+/// Submits a change of a stock to the leader, and returns its result.
+///
+/// A change can require a version of the stock, and `named` is the cluster from which the client has that version.
+/// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
+/// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
     let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
     let ListingChange::Update(
@@ -165,6 +175,7 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
     }
 }
 
+/// Converts the leader's decision about a change of the stock `name` to the result for the client.
 fn listing_answer(name: StockName, decision: Decision) -> Decided {
     let result = match decision.outcome() {
         Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),

@@ -1,4 +1,16 @@
-//! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
+//! The JSON bodies of the HTTP interfaces, which the servers and the command `bazaar` share.
+//!
+//! The shop's own types are stored on disk, so their layout is hard to change, and they hold things that not every
+//! client may see. The API therefore has its own types. A type whose name ends in `Body` is usually a request, and
+//! converts to an operation. One that ends in `View` is a response, and is built from a record.
+//!
+//! For example, `POST /orders` is parsed as a [`TradeBody`], which [`TradeBody::with_key`] turns into a [`Trade`]. The
+//! resulting [`Order`] goes back as an [`OrderView`] inside [`Data`]. A failure goes back as an [`ErrorBody`].
+//!
+//! This file has stocks, trades and orders; begin with [`TradeBody`]. The submodules have one topic each.
+//!
+//! The doc comments on types that derive `ToSchema` or `IntoParams` appear in the OpenAPI descriptions, so write them
+//! for users of the API.
 
 pub mod admin;
 pub mod baskets;
@@ -132,12 +144,13 @@ pub struct TradeBody {
 }
 
 impl TradeBody {
-    /// A trade at any price.
+    /// Creates a trade without a price limit, an account or a reference.
     pub fn new(name: StockName, side: Side, quantity: Quantity) -> Self {
         Self { name, side, quantity, limit_price: None, price: None, reference: None, account: None }
     }
 
-    /// `stock_version` is the version that the stock must have.
+    /// Turns this body into the operation for the log. If `stock_version` is given, the trade is rejected unless the
+    /// stock has that version.
     pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
         let Self { name, side, quantity, limit_price, price, reference, account } = self;
         Trade {
@@ -191,7 +204,8 @@ impl From<KeyedTradeBody> for Trade {
     }
 }
 
-/// Rejects null, which would silently remove a limit. JavaScript writes `NaN` as null, so null is likely a mistake.
+/// Deserializes an optional field that may be left out, but must not be null. JavaScript writes `NaN` as null, so a
+/// client's mistake would otherwise silently remove a limit.
 pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
     value
@@ -236,7 +250,8 @@ impl From<Result<TradeReceipt, ApiError>> for BatchResult {
     }
 }
 
-/// Whether the decision is a replay of an earlier one, and the result for the client.
+/// Converts the leader's decision about a trade to the result for the client. The Boolean is true if the decision
+/// repeats that of an earlier request with the same key.
 pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
     let result = match decision.outcome() {
         None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(true)),
@@ -299,12 +314,14 @@ impl From<&ReadOrder> for OrderView {
 }
 
 impl OrderView {
-    /// Hides the key from clients that sent another token.
+    /// Builds the JSON form of an order for a client whose token is called `scope`. If another token has made the
+    /// order, its key is replaced by a placeholder.
     pub fn seen_by(order: &ReadOrder, scope: Option<&KeyScope>) -> Self {
         Self { returned: (order.side == Side::Buy).then_some(order.returned), ..Self::in_event(order, scope) }
     }
 
-    /// Like [`Self::seen_by`], but without `returned`, because an event never changes.
+    /// Builds the JSON form of an order for the feed. Unlike [`Self::seen_by`], it leaves out the returned quantity,
+    /// because an event must never change.
     pub fn in_event(order: &Order, scope: Option<&KeyScope>) -> Self {
         Self {
             transaction_number: None,

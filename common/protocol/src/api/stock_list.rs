@@ -28,7 +28,7 @@ pub struct StockList {
 }
 
 impl StockList {
-    /// All of the stocks that are not removed.
+    /// Builds the list of all stocks that are not removed, without paging.
     pub fn all<'a>(stocks: impl Iterator<Item = &'a Stock>) -> Self {
         Self { data: stocks.filter(|stock| stock.is_listed()).map(StockView::from).collect(), next_after: None }
     }
@@ -49,7 +49,7 @@ pub struct StockPageQuery {
 }
 
 impl StockPageQuery {
-    /// `None` without any of the parameters, which asks for all stocks.
+    /// Validates the parameters. Returns `None` if the request has none of them, which asks for all stocks.
     pub fn page(self) -> Result<Option<StockPage>, InvalidValue> {
         if let Self { after: None, limit: None, prefix: None } = self {
             return Ok(None);
@@ -68,7 +68,7 @@ impl StockPageQuery {
     }
 }
 
-/// A validated [`StockPageQuery`].
+/// A request for one page of stocks: up to `limit` names that begin with `prefix` and sort after `after`.
 #[derive(Debug)]
 pub struct StockPage {
     pub after: Option<StockName>,
@@ -77,7 +77,7 @@ pub struct StockPage {
 }
 
 impl StockPage {
-    /// Where the page begins among all names.
+    /// The lower bound of the names in this page, which follows from `after` and `prefix`.
     pub fn start(&self) -> Bound<StockName> {
         // If the prefix is not a name, then either all names or none begin with it.
         let stem = StockName::new(self.prefix.trim_end_matches(' ')).ok();
@@ -89,7 +89,8 @@ impl StockPage {
         }
     }
 
-    /// Takes the page from the stocks that begin at [`Self::start`], and one more to learn whether it is the last.
+    /// Builds the page from `stocks`, which must be in name order and begin at [`Self::start`]. It reads one stock more
+    /// than the limit, to learn whether another page follows.
     pub fn select<'a>(&self, stocks: impl Iterator<Item = &'a Stock>) -> StockList {
         let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
         let mut rest = matching.filter(|stock| stock.is_listed());

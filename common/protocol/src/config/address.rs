@@ -21,7 +21,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// `host` is a name or an IP address without brackets. It is not validated.
+    /// Creates an address without validating it. `host` is a name, or an IP address without brackets.
     pub fn new(host: &str, port: u16) -> Self {
         Self { host: host.to_owned(), port }
     }
@@ -56,6 +56,7 @@ impl FromStr for Address {
     }
 }
 
+/// Whether `text` has the form of a host name or an IPv4 address.
 fn is_host(text: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))

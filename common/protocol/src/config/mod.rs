@@ -1,4 +1,18 @@
-//! The configuration file `cluster.toml`.
+//! The configuration file `cluster.toml`, which has the addresses and settings of all processes.
+//!
+//! All machines have the same file, so the processes agree on where to find each other and on how long a lease lasts.
+//! Each section of the file is one struct here, and [`ClusterConfig`] is the whole. Only the `[[replica]]` sections are
+//! required.
+//!
+//! A mistake must stop a process at its start, with one line that names the setting. So unknown settings are errors,
+//! and [`ClusterConfig::parse`] also checks how settings relate to each other. Begin reading there. For example,
+//! `ttl_ms = 200` with the default `renew_ms` gives:
+//!
+//! ```text
+//! leases.ttl_ms: expected at least 3 * leases.renew_ms (300), got 200
+//! ```
+//!
+//! [`stocks_file`] reads the other file that operators write: the list of stocks.
 
 pub mod address;
 pub mod stocks_file;
@@ -14,7 +28,7 @@ use crate::{
     monotonic_time::with_margin,
 };
 
-/// One line that names the wrong setting. Callers add the name of the file.
+/// A mistake in a configuration or stocks file, as one line of text. Callers add the name of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -42,6 +56,7 @@ pub struct ClusterConfig {
     pub replicas: Vec<ReplicaConfig>,
 }
 
+/// The section `[frontend]`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FrontendConfig {
@@ -115,6 +130,7 @@ impl FromStr for ReadConsistency {
     }
 }
 
+/// The section `[catalog]`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CatalogConfig {
@@ -149,6 +165,7 @@ impl Default for LeaseConfig {
 }
 
 impl LeaseConfig {
+    /// The duration of a lease (its time to live).
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
     }
@@ -157,17 +174,20 @@ impl LeaseConfig {
         Duration::from_millis(self.renew_ms)
     }
 
-    /// Whether a process has stalled, if its timer of one renewal interval took this long.
+    /// Whether this process has stalled, given that a timer of one renewal interval really `took` this long. The timer
+    /// may be late by a tenth of the lease duration.
     pub fn is_stall(&self, took: Duration) -> bool {
         took > self.renew_every() + self.ttl() / 10
     }
 
-    /// How long the granter of a lease must wait for it to expire.
+    /// How long the granter must wait until a lease of this `duration` has certainly expired. This adds the margin for
+    /// a holder whose clock is slower.
     pub fn granted(&self, duration: Duration) -> Duration {
         with_margin(duration, self.margin_percent)
     }
 }
 
+/// Whether a healthy leader should hand its leadership to a particular replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderPreference {
@@ -183,6 +203,7 @@ impl LeaderPreference {
     }
 }
 
+/// The section `[raft]`: the timing of elections, and the size of the log.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTuning {
@@ -194,14 +215,14 @@ pub struct RaftTuning {
     pub election_max_ms: u64,
     /// After this time without a message from the leader, a majority of the replicas can replace it.
     pub leader_silence_ms: u64,
-    /// The leader rejects trades if no newer message was acknowledged by a quorum.
+    /// The leader rejects trades if the newest message that a quorum has acknowledged is older than this.
     pub quorum_ack_age_max_ms: u64,
     pub leader_preference: LeaderPreference,
     /// The number of log entries between two snapshots.
     pub snapshot_every_entries: u64,
     /// The number of log entries to keep after a snapshot, for followers that lag.
     pub log_kept_entries: u64,
-    /// A replica purges the older half of a log that is larger.
+    /// When the log grows beyond this size, the replica purges its older half.
     pub log_bytes_max: u64,
 }
 
@@ -237,12 +258,14 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
+    /// All file paths in this section, so that the caller can resolve them.
     pub fn files_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let own = [&mut self.authority, &mut self.certificate, &mut self.key];
         own.into_iter().chain(&mut self.public_certificate).chain(&mut self.public_key)
     }
 }
 
+/// The section `[auth]`, which makes the servers require tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthConfig {
@@ -253,6 +276,7 @@ pub struct AuthConfig {
     pub anonymous_reads: bool,
 }
 
+/// One section `[[replica]]`: the id of a replica, and the addresses of its three listeners.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
@@ -279,6 +303,8 @@ impl ClusterConfig {
         Ok(config)
     }
 
+    /// Checks what the types cannot: that ids and addresses are unique, and that the timeouts fit their intervals. The
+    /// replicas must be sorted by id.
     fn check(&self) -> Result<(), ConfigError> {
         let fail = |text: String| Err(ConfigError(text));
         if self.replicas.is_empty() {
@@ -330,6 +356,7 @@ impl ClusterConfig {
         Ok(())
     }
 
+    /// The address of every listener, each with the name of its setting for error messages.
     fn addresses(&self) -> Vec<(Address, String)> {
         let mut all = vec![
             (self.frontend.public.into(), "frontend.public".to_owned()),
@@ -345,7 +372,7 @@ impl ClusterConfig {
         all
     }
 
-    /// Fails if the configuration has no replica with this id.
+    /// Returns the section of the replica with this id. If there is none, the error lists the known ids.
     pub fn replica(&self, id: ReplicaId) -> Result<&ReplicaConfig, ConfigError> {
         self.replicas.iter().find(|replica| replica.id == id).ok_or_else(|| {
             let known: Vec<String> = self.replicas.iter().map(|replica| replica.id.to_string()).collect();
@@ -359,12 +386,13 @@ impl ClusterConfig {
     }
 }
 
-/// Parses TOML. An error is one line, such as `line 2: frontend.trade_deadline_ms: expected milliseconds as a whole number,
-/// got "5s"`.
+/// Parses TOML. An error is one line, such as
+/// `line 2: frontend.trade_deadline_ms: expected milliseconds as a whole number, got "5s"`.
 pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| toml_error(text, error))
 }
 
+/// Rewrites an error of the TOML parser as one line, with the line number in `text` and the name of the setting.
 pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError {
     let span = error.span().unwrap_or_default();
     let line = text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;

@@ -1,4 +1,10 @@
-//! Applies baskets, the changes and ends of holds, and returns (ADR 0019). The rules of `apply.rs` hold here too.
+//! Applies baskets, requests about baskets, and returns (ADR 0019).
+//!
+//! A basket is a list of lines, each a buy or a sell, that succeed together or not at all. A *hold* is a basket that
+//! only reserves its units and prices. It can be changed until it is confirmed, is cancelled or expires.
+//!
+//! Apply cannot roll back, so each request first tries all its lines in a [`Draft`], and writes only if all of them
+//! pass.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,7 +37,8 @@ struct Draft<'a> {
     steps: Vec<Balances>,
     /// The last step of each stock. If each line started from the stored balances, two could take the same units.
     last_steps: BTreeMap<StockName, usize>,
-    /// The client learns of all failing lines at once. Later lines are decided as if these were missing.
+    /// The rejected lines, by their index. The draft goes on after a rejection, so that the client learns of all
+    /// failing lines at once. A rejected line has no effect on later lines.
     rejected: Vec<(usize, Rejection)>,
 }
 
@@ -40,7 +47,8 @@ impl<'a> Draft<'a> {
         Self { account, steps: Vec::new(), last_steps: BTreeMap::new(), rejected: Vec::new() }
     }
 
-    /// Adds a step for the line at `index`. Returns the balances after it, or `None` if it is rejected.
+    /// Tries the line at `index`: calls `decide` with the balances of the stock `name` as earlier lines have left them.
+    /// Returns the new balances, or records the rejection and returns `None`.
     fn step<S: Store>(
         &mut self,
         applier: &Applier<'_, S>,
@@ -63,12 +71,15 @@ impl<'a> Draft<'a> {
         Ok(after.ok())
     }
 
+    /// Returns the balances after each step, or the rejected lines if there are any.
     fn finish<E>(self) -> Result<Vec<Balances>, Failure<E>> {
         if self.rejected.is_empty() { Ok(self.steps) } else { Err(Failure::Lines(RejectedLines(self.rejected))) }
     }
 }
 
 impl<S: Store> Applier<'_, S> {
+    /// Executes a new basket: makes an order for each line, or reserves the units if the request is a hold. If any line
+    /// is rejected, no stock changes.
     pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure<S::Error>> {
         let expires = request.hold_seconds.map(|seconds| self.deadline(seconds));
         if expires.is_some() && !self.state.holds.has_room_for(key.scope()) {
@@ -112,6 +123,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Basket(Box::new(basket)))
     }
 
+    /// Stores the number of lines of an unusually large basket in a row of its own. A later request can then learn the
+    /// size of the basket without reading it.
     fn put_line_count(&mut self, basket: &Basket) {
         let lines = u16::try_from(basket.lines.len()).expect("at most BASKET_LINES_MAX");
         if lines > BASKET_LINES_USUAL {
@@ -119,11 +132,13 @@ impl<S: Store> Applier<'_, S> {
         }
     }
 
+    /// The deadline of a hold that lasts `hold_seconds` from the time of the current log entry.
     fn deadline(&self, hold_seconds: u32) -> Timestamp {
         self.time.plus(Duration::from_secs(hold_seconds.into()))
     }
 
-    /// Stores the balances after each line, and its order if the basket is confirmed.
+    /// Stores the balances that each line of the basket leaves. If the basket is confirmed, this also makes one order
+    /// for each line, and sets `first_order`.
     fn put_lines(&mut self, basket: &mut Basket, steps: Vec<Balances>) {
         for (after, &PricedLine { side, quantity, price, .. }) in steps.into_iter().zip(&basket.lines) {
             self.put_balances(after, basket.account.as_ref());
@@ -137,6 +152,7 @@ impl<S: Store> Applier<'_, S> {
         }
     }
 
+    /// Records the basket as an open hold, in the store and in memory.
     fn put_hold(&mut self, basket: &Basket) {
         let expires = basket.expires.expect("a hold has a deadline");
         let token = basket.key.scope().map(str::to_owned);
@@ -145,6 +161,7 @@ impl<S: Store> Applier<'_, S> {
         self.state.holds.insert(hold);
     }
 
+    /// Adds an event about a hold to the feed. `key` is that of the request, or `None` if the hold has expired.
     fn put_hold_event(
         &mut self,
         kind: EventType,
@@ -158,12 +175,15 @@ impl<S: Store> Applier<'_, S> {
         self.put_event(&OtherEvent { reference, account, basket: Some(basket.id), expires: basket.expires, ..event });
     }
 
+    /// Confirms, cancels, changes or returns an existing basket. A hold whose deadline has passed is ended first, even
+    /// if no sweep has reached it yet.
     pub(super) fn on_basket(
         &mut self,
         key: &IdempotencyKey,
         request: &BasketRequest,
     ) -> Result<Decision, Failure<S::Error>> {
-        // Before the basket is read, because that is the work which an entry must bound.
+        // The work of one log entry is bounded, and reading a large basket is part of that work. So check first that
+        // the request has declared enough lines.
         if let Some(lines) =
             self.row(&rows::numbered(LINE_COUNT, request.id))?.filter(|lines| *lines > request.lines_max())
         {
@@ -206,7 +226,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Basket(Box::new(basket)))
     }
 
-    /// Ends some of the holds that have expired at the time of the entry, the earliest first.
+    /// Ends holds that have expired at `now`. It stops once it has released [`EXPIRED_LINES_MAX`] lines, and leaves the
+    /// remaining holds to a later log entry.
     pub(super) fn sweep(&mut self, now: Timestamp) -> Result<(), S::Error> {
         let mut lines = 0;
         while lines < EXPIRED_LINES_MAX
@@ -220,19 +241,22 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
+    /// Turns a hold into orders. This is rejected only if a manager has lowered a stock so far that held units are
+    /// missing.
     fn confirm(&mut self, key: &IdempotencyKey, basket: &mut Basket) -> Result<(), Failure<S::Error>> {
         let mut draft = Draft::new(basket.account.as_ref());
         for (index, line) in basket.lines.iter().enumerate() {
             draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
-        // The rejection stays for ever, and each new key gets another. It must not be far larger than its request.
+        // The rejection is stored for ever, and a client can cause another with each new key. So limit its size.
         draft.rejected.truncate(BASKET_LINES_USUAL.into());
         let steps = draft.finish::<S::Error>()?;
         self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
         Ok(())
     }
 
-    /// Freeing held units cannot be rejected, so only the store can fail.
+    /// Ends a hold without orders, and makes its units available again. `state` is `Cancelled` or `Expired`. No rule
+    /// can reject this, so only the store can fail.
     fn release(
         &mut self,
         key: Option<&IdempotencyKey>,
@@ -248,6 +272,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
+    /// Gives a hold its final `state`, stores the balances in `steps`, adds the event to the feed, and removes the hold
+    /// from the open ones.
     fn end_hold(
         &mut self,
         key: Option<&IdempotencyKey>,
@@ -269,6 +295,7 @@ impl<S: Store> Applier<'_, S> {
         self.put_row(rows::numbered(BASKET, basket.id), basket);
     }
 
+    /// Gives an open hold the `wanted` lines, a new deadline, or both. If a line is rejected, the hold stays as it is.
     fn change(
         &mut self,
         key: &IdempotencyKey,
@@ -297,8 +324,11 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
-    /// The lines of a hold that is to have the `wanted` ones, and the balances on the way there. The units that it has
-    /// already do not move, so no rule about units applies to them.
+    /// Works out how a hold changes to the `wanted` lines, without storing anything. Returns the new lines, and the
+    /// balances after each step that reserves or releases units.
+    ///
+    /// Only additional units are checked against the rules of their stock; units that the hold has already stay
+    /// reserved. A wanted line becomes several lines if its units have different prices.
     fn try_change(
         &self,
         basket: &Basket,
@@ -340,11 +370,13 @@ impl<S: Store> Applier<'_, S> {
         if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
     }
 
-    /// Orders never change, so the sum of the returns of one has its own row.
+    /// How many units of the order `number` have been returned so far. Orders never change, so this sum has its own
+    /// row.
     fn returned(&self, number: u64) -> Result<u64, S::Error> {
         Ok(self.row(&rows::numbered(RETURNED, number))?.unwrap_or(0))
     }
 
+    /// Returns units of one buy. The return becomes a new sell order at the price of that buy.
     pub(super) fn return_order(
         &mut self,
         key: &IdempotencyKey,
@@ -358,6 +390,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(self.put_return(key, bought, quantity, after, restock)?)
     }
 
+    /// Returns `lines` of a confirmed basket, all or none. Without `lines`, it returns whatever is left of the basket's
+    /// buys. Each returned line becomes one sell order.
     fn return_basket(
         &mut self,
         key: &IdempotencyKey,
@@ -405,6 +439,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Fresh(Outcome::Returned { first, count, total_cents }))
     }
 
+    /// Stores an accepted return of the order `bought`: the balances `after` it, the new sum of returned units, and a
+    /// sell order at the original price.
     fn put_return(
         &mut self,
         key: &IdempotencyKey,
@@ -421,9 +457,11 @@ impl<S: Store> Applier<'_, S> {
     }
 }
 
-/// Decides a request about a basket while the disks are too full for new log entries. `None` means that the request ends
-/// an open hold, and gets an entry nevertheless. A request that would leave the hold open gets no entry, or its retries
-/// could use up the space that is reserved for ending holds.
+/// Decides a request about a basket while the disks are too full for ordinary log entries.
+///
+/// Returns `None` if the request would end an open hold. Such a request still gets a log entry, from space that is
+/// reserved for this purpose. A repeated confirmation or cancellation gets the basket. All other requests get
+/// [`Decision::NoSpace`], because their retries could use up the reserved space.
 pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket: Option<Basket>) -> Option<Decision> {
     let is_own = |basket: &Basket| {
         check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)
@@ -446,11 +484,12 @@ pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket:
     }
 }
 
-/// Shares the `unused` units of the `held` lines among the `wanted` ones. Returns the units that each gets, with their
-/// prices.
+/// When a hold changes, this assigns the units that it has already to its new lines. `unused` has the number of
+/// unassigned units of each `held` line, and is reduced here. Returns the units that each `wanted` line gets, as pairs
+/// of a quantity and a price.
 ///
-/// A line without a price keeps the price at which the customer has reserved its units. It never inherits one that a
-/// manager has set: such units cost the `current_price` of their stock, or a paid line could get the 0.00 of a gift.
+/// A wanted line without its own price keeps the price at which the units were reserved. But if a manager had set that
+/// price, the units cost the `current_price` of their stock. Otherwise a paid line could inherit the 0.00 of a gift.
 fn keep_units(
     held: &[PricedLine],
     unused: &mut [u64],
@@ -497,7 +536,8 @@ fn keep_units(
     kept
 }
 
-/// The quantity to return of an order: the `wanted` one, or else all that is left.
+/// Decides how many units of the order `bought` to return: the `wanted` quantity, or else all that are left. `returned`
+/// units have been returned before. Rejects a sell, and a quantity above what is left.
 fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
     if bought.side != Side::Buy {
         return Err(Rejection::NotABuy);
@@ -507,7 +547,8 @@ fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result
     quantity.filter(|wanted| wanted.get() <= available).ok_or(Rejection::ReturnLimit { available })
 }
 
-/// Makes a rejection of added units say how many the whole line can have.
+/// Adds the `kept` units of a changed line to the `available` quantity in a rejection. Only the additional units were
+/// checked, but the client needs to know how many the whole line can have.
 fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
     match rejection {
         Rejection::InsufficientQuantity { available } => {
@@ -518,7 +559,10 @@ fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
     }
 }
 
-/// Whether the sender of the request with `key` may change what was made with the key and the account in `owner`.
+/// Checks that the sender of a request may change a basket or an order. `key` is the key of the request, and `owner`
+/// has the key and the account of the basket or order.
+///
+/// A token that is bound to another account gets `not_found`, so that it cannot learn what exists.
 fn check_owner(
     actor: &Actor,
     key: &IdempotencyKey,

@@ -17,11 +17,12 @@ use crate::{
 /// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
+/// What a replica keeps in memory about an open hold, to find it and to end it in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     /// The id of the basket.
     pub id: u64,
-    /// When its deadline was last set.
+    /// When the hold was made, or when its deadline was last changed.
     pub made: Timestamp,
     pub expires: Timestamp,
     pub account: Option<AccountId>,
@@ -30,6 +31,7 @@ pub struct Hold {
 }
 
 impl Hold {
+    /// Whether the hold must end at `now`: its deadline has passed, or it was made implausibly far in the future.
     fn is_expired(&self, now: Timestamp) -> bool {
         // A hold from the future shows that a clock was wrong, then or now. Nobody knows how old it really is, and waiting
         // for its deadline could block its units for a year. Ending it is always safe.
@@ -37,7 +39,9 @@ impl Hold {
     }
 }
 
-/// Invariant: the indexes contain exactly the holds of `by_id`, as far as these have a token.
+/// All open holds, with indexes to find them by deadline, start, account and token.
+///
+/// Invariant: each index contains exactly the holds of `by_id`, except that `by_token` omits holds without a token.
 #[derive(Debug, Clone, Default)]
 pub struct Holds {
     by_id: BTreeMap<u64, Hold>,
@@ -52,8 +56,8 @@ impl Holds {
         self.by_id.len()
     }
 
-    /// Whether this token may open another hold. As with every shared resource (ADR 0015), one client gets at most seven
-    /// eighths of what the others have left.
+    /// Whether a client with this token may open another hold. The cluster has room for [`HOLDS_MAX`], and one token
+    /// gets at most seven eighths of the room that the other tokens have left (ADR 0015).
     pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
         let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
         own < 7 * HOLDS_MAX.saturating_sub(self.count())
@@ -70,6 +74,7 @@ impl Holds {
         self.by_id.insert(hold.id, hold);
     }
 
+    /// Removes an open hold from all indexes. Panics if no open hold has this id.
     pub(super) fn remove(&mut self, id: u64) {
         let hold = self.by_id.remove(&id).expect("a hold ends once");
         self.by_deadline.remove(&(hold.expires, id));
@@ -94,7 +99,8 @@ impl Holds {
         candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
     }
 
-    /// The ids that the query asks for, in order, and the next one if there is one.
+    /// The ids of the open holds that match `query`, in ascending order. It returns up to one more than the limit, so
+    /// that the caller can tell whether another page follows.
     pub fn ids(&self, query: &OpenHolds) -> Vec<u64> {
         let after = query.after;
         let limit = query.limit.saturating_add(1);

@@ -1,7 +1,49 @@
-//! Applies log entries: one outcome for each key, order numbers without gaps, and a digest over all orders.
+//! Executes log entries: turns each [`Command`] into decisions for clients and records for the store.
 //!
-//! The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
-//! map, so all replicas store the same bytes, however the entries were batched.
+//! Every replica runs this code on the same entries, and must reach the same state. Clients make that harder: one that
+//! gets no response sends its request again, so the log can contain a request twice. Apply therefore stores the outcome
+//! of each idempotency key, and executes an operation only if its key is new.
+//!
+//! # How the parts work together
+//!
+//! The state has two halves. [`AppliedState`] is small enough for memory: the stocks, the open holds and some counters.
+//! What grows for ever is behind the trait [`Store`]: orders, outcomes, and the [`rows`] with baskets, positions and
+//! events. A replica implements the trait with RocksDB, and [`memory`] does so with hash maps.
+//!
+//! An [`Applier`] executes one or more entries. It changes the state in memory directly, but never writes to the store.
+//! It collects [`Changes`], which the caller then writes in one atomic step. The applier's own reads look at these
+//! changes first, so an operation sees all operations before it.
+//!
+//! This file has the keys, trades and changes of stocks. `baskets.rs` has baskets and returns, and [`holds`] tracks the
+//! deadlines of holds. Whether units may move at all is decided in [`crate::inventory`].
+//!
+//! # Invariants
+//!
+//! - The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
+//!   map, so all replicas store the same bytes, however the entries were batched.
+//! - A key has one outcome for ever. Rejections are stored too.
+//! - Nothing is rolled back, so an operation finishes all its checks before its first change.
+//! - Order numbers and event numbers have no gaps, and each order extends the digest over all orders.
+//! - Each change of a stock raises its version by one, and is reported in [`AppliedEntry::changed`] for the catalog.
+//!
+//! # An example
+//!
+//! A stock has 10 units and no orders yet. One entry has four operations:
+//!
+//! ```text
+//! key  operation  decision                                    units left
+//! a    buy 7      Ordered, number 1                           3
+//! b    buy 7      Fresh(Rejected): only 3 are available       3
+//! a    buy 7      Replayed(Accepted), number 1                3
+//! a    buy 1      KeyReused: key a belongs to another trade   3
+//! ```
+//!
+//! The store gets one order and two outcomes, and the catalog gets one changed stock. If the stock is refilled later, a
+//! retry with key `b` is still rejected.
+//!
+//! # Where to begin reading
+//!
+//! Read [`Applier::apply`], and follow it into `decide_once` and `trade`.
 
 mod baskets;
 pub mod holds;
@@ -68,12 +110,14 @@ pub trait Store {
     /// together faster than one by one.
     fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Self::Error>;
 
+    /// The order with this number, if it exists.
     fn order(&self, number: u64) -> Result<Option<Order>, Self::Error>;
 
-    /// The record under one of the keys of [`rows`].
+    /// Reads and decodes the record under `key`, which a function of [`rows`] has built.
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Self::Error>;
 }
 
+/// The number of all orders and the hash over them. Replicas compare these to verify that they have the same orders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
     /// The number of orders, which is also the number of the last one.
@@ -82,10 +126,12 @@ pub struct Totals {
     pub digest: Digest,
 }
 
-/// The latest time of any event, and the number of the last event before the time fell from there.
+/// The highest timestamp that any event has had. Event times can step back when the leader changes, and the search for
+/// events by time must know where they do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TimePeak {
     millis: u64,
+    /// The number of the event that has this time. Of several in a row, it is the last.
     event: u64,
 }
 
@@ -93,13 +139,13 @@ pub struct TimePeak {
 #[derive(Clone, Default)]
 pub struct AppliedState {
     pub stocks: NameMap<Stock>,
-    /// Of `stocks`.
+    /// The checksum of `stocks`, with which the leader verifies the catalog's copy.
     pub checksum: StocksChecksum,
     pub totals: Totals,
     pub holds: Holds,
     /// The id of the newest basket.
     pub last_basket: u64,
-    /// How many events are not orders.
+    /// The number of events in the feed that are not orders.
     pub other_events: u64,
     pub time_peak: TimePeak,
     /// The highest version of all applied entries; 0 before the first one.
@@ -107,7 +153,7 @@ pub struct AppliedState {
 }
 
 impl AppliedState {
-    /// The end of the feed.
+    /// How many events and orders the feed has so far.
     pub fn progress(&self) -> Progress {
         Progress { events: self.totals.orders + self.other_events, orders: self.totals.orders }
     }
@@ -119,11 +165,12 @@ impl fmt::Debug for AppliedState {
     }
 }
 
-/// Changes that the store must write together.
+/// The records that applied entries have produced. The store must write all of them in one atomic step.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// New orders: number and encoded record.
     pub orders: Vec<(u64, Vec<u8>)>,
+    /// The outcomes of new idempotency keys, by the hash of the key.
     pub outcomes: HashMap<KeyHash, StoredOutcome, RandomState>,
     /// The changed stocks of each entry, in name order.
     pub stocks: Vec<StockName>,
@@ -156,6 +203,7 @@ pub struct Applier<'a, S> {
 }
 
 impl<'a, S: Store> Applier<'a, S> {
+    /// Creates an applier that changes `state`, and reads earlier records from `stored`.
     pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
         let time = Timestamp::from_millis(0);
         Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::default() }
@@ -203,8 +251,9 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(AppliedEntry { decisions, changed })
     }
 
-    /// Records where the times of events stop rising, for example because the next leader's clock is a little behind.
-    /// The search by time in `feed.rs` needs that. `previous_event` is the last one before this entry.
+    /// Tracks where the times of events step back, for example because a new leader's clock is a little behind. The
+    /// last event before such a step gets a row, which the replica's search for events by time needs. `previous_event`
+    /// is the number of the last event before the current entry.
     fn note_time(&mut self, previous_event: u64) {
         let now = TimePeak { millis: self.time.millis(), event: self.state.progress().events };
         if now.event == previous_event {
@@ -253,7 +302,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Nothing is rolled back after a rejection, so each operation must finish its checks before its first change.
+    /// Executes an operation whose key is new. Nothing is rolled back after a rejection, so each operation must finish
+    /// its checks before its first change.
     fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Failure<S::Error>> {
         match operation {
             Operation::Trade(trade) => self.trade(key, trade),
@@ -264,6 +314,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
+    /// Checks a trade against the rules of its stock. If it passes, this moves the units and stores the order.
     fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Failure<S::Error>> {
         let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
         let after = before.trade(trade)?;
@@ -274,6 +325,7 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(self.put_order(&Order { log_index: self.index, other_events: self.state.other_events, ..order }))
     }
 
+    /// Lists, changes or removes a stock, and adds the event for that to the feed.
     fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before, self.state.stocks.len(), listing)?;
@@ -288,7 +340,8 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version, shortfall: stock.shortfall() }))
     }
 
-    /// `key` is that of the request, if there was one.
+    /// Builds the next event of the feed, without storing it. The caller fills in the optional fields. `key` is the key
+    /// of the request that caused the event, if there was one.
     fn next_event(&self, kind: EventType, key: Option<&IdempotencyKey>, changes: Vec<UnitChange>) -> OtherEvent {
         let Progress { events, orders } = self.state.progress();
         OtherEvent {
@@ -305,13 +358,15 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
+    /// Appends an event that is not an order to the feed.
     fn put_event(&mut self, event: &OtherEvent) {
         self.state.other_events += 1;
         assert_eq!(event.progress, self.state.progress(), "event numbers have no gaps");
         self.put_row(rows::numbered(rows::EVENT, event.progress.events), event);
     }
 
-    /// `None` if the stock has never been listed.
+    /// Reads a stock, and the account's position in it if an account is given. Returns `None` if the stock has never
+    /// been listed.
     fn balances(&self, name: &StockName, account: Option<&AccountId>) -> Result<Option<Balances>, S::Error> {
         let Some(&stock) = self.state.stocks.get(name) else { return Ok(None) };
         let position = match account {
@@ -321,6 +376,7 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(Some(Balances { stock, position }))
     }
 
+    /// Stores a stock and the account's position in it. A position that is all zero is deleted.
     fn put_balances(&mut self, Balances { stock, position }: Balances, account: Option<&AccountId>) {
         self.put_stock(stock);
         if let (Some(account), Some(position)) = (account, position) {
@@ -329,7 +385,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Like [`Store::row`], and sees the changes that are not written yet.
+    /// Reads a row like [`Store::row`], but looks first at the changes that are not written yet.
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, S::Error> {
         match self.changes.rows.get(key) {
             Some(record) => Ok(record.as_ref().map(|record| codec::decode(record).expect("it was encoded here"))),
@@ -341,7 +397,7 @@ impl<'a, S: Store> Applier<'a, S> {
         self.changes.rows.insert(key, Some(codec::encode(value)));
     }
 
-    /// Like [`Store::order`], and sees the orders that are not written yet.
+    /// Reads an order like [`Store::order`], but looks first at the orders that are not written yet.
     fn order(&self, number: u64) -> Result<Option<Order>, S::Error> {
         match self.changes.orders.binary_search_by_key(&number, |(number, _)| *number) {
             Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].1).expect("it was encoded here"))),
@@ -349,8 +405,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// The next order of a basket or a return, to which the caller adds the client's fields. `stock` is as it is after
-    /// that order. Only accepted trades take a number, so there are no gaps.
+    /// Builds the order with the next number for a basket line or a return, without storing it. `stock` is the state
+    /// after this order. The caller fills in the account, the reference and the other fields of the request.
     fn next_order(&self, key: &IdempotencyKey, stock: &Stock, side: Side, quantity: Quantity) -> Order {
         Order {
             number: self.state.totals.orders + 1,
@@ -372,7 +428,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
+    /// Stores a new or changed stock. Every change of a stock must pass through here, so that the store writes it and
+    /// the catalog invalidates the caches.
     fn put_stock(&mut self, stock: Stock) {
         let current = self.state.stocks.get_mut(&stock.name);
         let previous_version = current.as_ref().map_or(0, |current| current.version);
@@ -386,7 +443,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// The only way to add an order.
+    /// Appends an order, extends the digest over all orders, and returns the decision for the client. Every order must
+    /// pass through here.
     fn put_order(&mut self, order: &Order) -> Decision {
         assert_eq!(order.number, self.state.totals.orders + 1, "order numbers have no gaps");
         let record = codec::encode(order);

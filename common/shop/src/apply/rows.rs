@@ -1,41 +1,50 @@
-//! The keys of the column family [`super::store::ROWS`]. Their first byte says what kind of row they name.
+//! The keys of *rows*: the stored records that are neither orders, outcomes nor stocks.
 //!
-//! Numbers are big-endian, so that they sort by value. A zero byte ends a name, because no name contains one.
+//! The first byte of a key says what kind of row it names. Numbers are big-endian, so that they sort by value. A zero
+//! byte ends a name, because no name contains one.
 
 use crate::{AccountId, IdempotencyKey, StockName};
 
-/// Basket id -> [`crate::basket::Basket`].
+/// The first byte of the rows that map a basket id to its [`crate::basket::Basket`].
 pub const BASKET: u8 = b'b';
-/// Event number -> [`crate::feed::OtherEvent`].
+/// The first byte of the rows that map an event number to its [`crate::feed::OtherEvent`].
 pub const EVENT: u8 = b'e';
-/// Basket id -> [`super::holds::Hold`], while the basket is held.
+/// The first byte of the rows that map a basket id to its [`super::holds::Hold`], while the hold is open.
 pub const HOLD: u8 = b'h';
-/// Idempotency key -> [`crate::basket::RejectedLines`].
+/// The first byte of the rows that map the key of a rejected request to its [`crate::basket::RejectedLines`].
 pub const REJECTED: u8 = b'j';
-/// Basket id -> the number of its lines, if it has more than usual.
+/// The first byte of the rows that map a basket id to its number of lines. Only baskets with more than
+/// [`crate::limits::BASKET_LINES_USUAL`] lines have one.
 pub const LINE_COUNT: u8 = b'l';
-/// Account, stock -> [`crate::inventory::AccountPosition`], unless it is all zero.
+/// The first byte of the rows that map an account and a stock to their [`crate::inventory::AccountPosition`]. A
+/// position that is all zero has no row.
 pub const POSITION: u8 = b'p';
-/// Order number -> the quantity that has been returned, unless it is zero.
+/// The first byte of the rows that map an order number to the units returned so far. An order without returns has no
+/// row.
 pub const RETURNED: u8 = b'r';
-/// A time in milliseconds -> the number of an event that has the latest time so far, and is followed by an older one.
+/// The first byte of the rows that mark where the times of events step back. Each maps the highest time so far, in
+/// milliseconds, to the number of the last event before the step.
 pub const TIME_PEAK: u8 = b't';
-/// The rows of [`super::index`]. Unlike all others, they differ between replicas. They sort last.
+/// The first byte of the rows of a replica's search index, which apply does not write. Unlike all other rows, they
+/// differ between replicas. They sort last.
 pub const INDEX: u8 = b'x';
 
+/// The key of a row that is found by a number. `kind` is one of the first bytes above, such as [`BASKET`].
 pub fn numbered(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
 }
 
+/// The key of the row that lists the rejected lines of the request with this idempotency key.
 pub fn rejected(key: &IdempotencyKey) -> Vec<u8> {
     [&[REJECTED][..], &key.hashed()].concat()
 }
 
-/// What the keys of all positions of an account begin with.
+/// The prefix that the keys of all positions of an account share.
 pub fn positions_of(account: &AccountId) -> Vec<u8> {
     [&[POSITION], account.as_str().as_bytes(), &[0]].concat()
 }
 
+/// The key of the row with an account's position in the stock `name`.
 pub fn position(account: &AccountId, name: &StockName) -> Vec<u8> {
     [&[POSITION], account.as_str().as_bytes(), &[0], name.as_bytes()].concat()
 }

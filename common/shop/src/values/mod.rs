@@ -1,4 +1,11 @@
-//! Small value types that validate themselves.
+//! The small values that operations are made of: names, keys, prices, quantities and times.
+//!
+//! Each type checks its input when it is created or deserialized, so the rest of the code does not check it again. For
+//! example, every [`Quantity`] is at least 1, and a request with `"quantity": 0` fails while it is parsed.
+//!
+//! Some types have two forms: one for people in JSON, and a compact one in records. A price is `15.99` in JSON, and
+//! 1599 [`Cents`] in a record. [`IdempotencyKey`] has the most rules, because all spellings of a key must name the same
+//! request, and keys of different clients must never collide.
 
 mod name_map;
 mod names;
@@ -25,17 +32,19 @@ use crate::limits::{KEY_BYTES_MAX, PRICE_CENTS_MAX, REFERENCE_CHARS_MAX, TOKEN_N
 
 /// Separates the token's name from the client's key. Clients cannot send it, because keys are printable ASCII.
 const SCOPE_END: char = '\u{1f}';
-/// Other clients see this prefix and the order's number instead of the key. A hash of the key would let them test guesses.
+/// The prefix of the placeholder that a client sees in place of another client's key. The order's number follows it. A
+/// hash of the key would not do, because it would let clients test guesses.
 const HIDDEN: &str = "hidden:";
 
-/// See [`IdempotencyKey::hashed`].
+/// The hash of an idempotency key, under which the key's outcome is stored. See [`IdempotencyKey::hashed`].
 pub type KeyHash = [u8; 16];
 
-/// Says which values are valid.
+/// The error for a value that fails validation. Its message says which values are valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidValue(pub String);
 
+/// Whether `text` has 1 to `bytes_max` characters, all of them ASCII letters, digits, `.`, `_` or `-`.
 fn is_plain_name(text: &str, bytes_max: usize) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     (1..=bytes_max).contains(&text.len()) && text.bytes().all(allowed)
@@ -65,7 +74,8 @@ impl IdempotencyKey {
         is_printable && (1..=KEY_BYTES_MAX).contains(&text.len())
     }
 
-    /// Also accepts a key with a scope.
+    /// Parses a key from a stored record or an internal message. Unlike a client's key, it may begin with a token's
+    /// name.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         match text.split_once(SCOPE_END) {
             Some((scope, key)) if is_plain_name(scope, TOKEN_NAME_BYTES_MAX) && Self::is_valid(key) => {
@@ -117,13 +127,14 @@ impl IdempotencyKey {
         Self::new(text).or_else(|invalid| Self::new(&unquote(text).ok_or(invalid)?))
     }
 
-    /// What the outcome of this key is stored under. With 128 bits of BLAKE3, nobody can find a second key for the
-    /// outcome of another client, and a trillion keys collide by chance with a probability of 10^-15.
+    /// The hash under which the outcome of this key is stored. It has 128 bits of BLAKE3, so nobody can find a second
+    /// key for another client's outcome, and a trillion keys collide by chance with a probability of 10^-15.
     pub fn hashed(&self) -> KeyHash {
         *blake3::hash(self.0.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
-    /// Adds the scope to a client's key, for storage.
+    /// Puts the name of the client's token before the key, so that equal keys of different clients do not collide.
+    /// Without a token, the key stays as it is.
     #[must_use]
     pub fn scoped(&self, scope: Option<&KeyScope>) -> Self {
         match scope {
@@ -149,7 +160,8 @@ impl IdempotencyKey {
     }
 }
 
-/// The content of a string as in RFC 8941, section 3.3.3, or `None` if the text is something else.
+/// Removes the quotes and escapes from a quoted string (RFC 8941, section 3.3.3). Returns `None` if `text` is not
+/// exactly one such string.
 fn unquote(text: &str) -> Option<String> {
     let mut rest = text.strip_prefix('"')?.strip_suffix('"')?.chars();
     let mut content = String::new();
@@ -186,8 +198,8 @@ impl Reference {
     }
 }
 
-/// Besides control characters, this excludes characters that break lines or change the direction of the text around
-/// them, because they could make one order look like another.
+/// Whether a character is allowed in a reference. Control characters are not, and neither are characters that break
+/// lines or change the direction of text, because they could make one order look like another.
 fn is_printable(c: char) -> bool {
     match c {
         '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' => false,
@@ -195,6 +207,8 @@ fn is_printable(c: char) -> bool {
     }
 }
 
+/// Implements `Display`, `Debug`, `FromStr` and serde for a validated string type. JSON is parsed with the type's
+/// `new`, and binary records with its `read_record`.
 macro_rules! impl_text {
     ($type:ty) => {
         impl fmt::Display for $type {
@@ -255,6 +269,7 @@ impl Timestamp {
     /// The last millisecond of the year 9999, the last year of RFC 3339.
     const MAX: u64 = 253_402_300_799_999;
 
+    /// Converts a system time. A time before 1970 or after the year 9999 becomes the nearest one in that range.
     pub fn of(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -268,7 +283,7 @@ impl Timestamp {
         self.0
     }
 
-    /// Saturates at the end of the year 9999.
+    /// The time `duration` later, but at most the end of the year 9999.
     #[must_use]
     pub fn plus(self, duration: Duration) -> Self {
         Self::from_millis(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
@@ -317,8 +332,8 @@ impl<'de> Deserialize<'de> for Timestamp {
     }
 }
 
-/// The name of the token that a client used: 1 to 32 of `A-Z a-z 0-9 . _ -`. Keys are scoped by it: the same key sent with
-/// two tokens names two different trades.
+/// The name of the token that a client used: 1 to 32 of `A-Z a-z 0-9 . _ -`. Keys are scoped by it: the same key sent
+/// with two tokens names two different trades.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct KeyScope(Arc<str>);
 
@@ -365,7 +380,7 @@ impl Cents {
         self.0
     }
 
-    /// Converts an amount as written in JSON and TOML.
+    /// Converts an amount such as `15.99` to cents. Fails if it is negative, too large, or has more than two decimals.
     pub fn from_decimal(amount: f64) -> Result<Self, InvalidValue> {
         let cents = (amount * 100.0).round();
         let exact = amount.is_finite() && amount >= 0.0 && (cents / 100.0 - amount).abs() < 1e-7;

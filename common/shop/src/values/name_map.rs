@@ -1,4 +1,4 @@
-//! A map by stock name for the trade path.
+//! A map by stock name that is fast to look up and can also be read in name order.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -7,8 +7,9 @@ use std::{
 
 use super::StockName;
 
-/// Finds a name by its hash, and iterates in name order. A `BTreeMap` alone would miss the processor's cache many times
-/// for each line of a basket, because names are large. Entries are never removed.
+/// A map from stock names to values, with lookups by hash and iteration in name order. Entries are never removed.
+///
+/// A `BTreeMap` alone would be slower: names are large, so each lookup would miss the processor's cache many times.
 #[derive(Debug, Clone)]
 pub struct NameMap<V> {
     values: HashMap<StockName, V, foldhash::fast::RandomState>,

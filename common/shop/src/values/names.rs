@@ -14,8 +14,8 @@ use utoipa::{
 use super::InvalidValue;
 use crate::limits::{ACCOUNT_BYTES_MAX, STOCK_NAME_BYTES_MAX};
 
-/// A stock's name: 1 to 64 of `A-Z a-z 0-9 . _ - ^ / $ + = : @ &` and inner spaces, which covers tickers such as `BRK/A`
-/// and `ABR^D`. Stored inline, so that copies need no allocation.
+/// A stock's name: 1 to 64 of `A-Z a-z 0-9 . _ - ^ / $ + = : @ &` and inner spaces, which covers tickers such as
+/// `BRK/A` and `ABR^D`. Stored inline, so that copies need no allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct StockName {
     len: u8,
@@ -51,8 +51,9 @@ impl StockName {
         &self.bytes[..usize::from(self.len)]
     }
 
-    /// Fails if no new stock may get this name. HTTP clients remove `.` and `..` from paths, so they could not look such a
-    /// stock up. [`Self::new`] accepts these names, because a prefix or the start of a page can be one.
+    /// Checks that a new stock may have this name: it must contain a letter or a digit. HTTP clients remove `.` and
+    /// `..` from paths, so nobody could look up a stock with such a name. [`Self::new`] accepts these names, because
+    /// they are valid as the prefix or the start of a page.
     pub fn check_listable(&self) -> Result<(), InvalidValue> {
         if self.as_bytes().iter().any(u8::is_ascii_alphanumeric) {
             return Ok(());

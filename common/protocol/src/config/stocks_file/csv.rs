@@ -6,10 +6,11 @@ use super::{FIELDS, Faults, Field, Purpose, RawStock, is_comment, quoted};
 use crate::config::ConfigError;
 
 const DELIMITERS: [u8; 4] = *b"|\t;,";
-/// Most names of columns in an error.
+/// The largest number of column names that an error message lists.
 const COLUMNS_SHOWN_MAX: usize = 8;
 
-/// Returns the stocks, and the names of the ignored columns. `renamed` is as in [`super::import_stocks`].
+/// Splits a CSV file into stocks that are not validated yet, and also returns the names of the ignored columns. The
+/// delimiter is detected from the header. `renamed` pairs fields with the names that their columns have in this file.
 pub(super) fn entries(
     text: &str,
     renamed: &[(String, String)],
@@ -45,7 +46,8 @@ pub(super) fn entries(
         (header.iter().filter(|cell| names.map(simplified).contains(&simplified(cell))).count(), header.len())
     });
     let delimiter = delimiter.expect("there are delimiters");
-    // The quantity of an import is the units on hand. Beside a column of that name, `quantity` lacks the held units.
+    // An import sets the units on hand. If the file has a column `on_hand`, use that one: its column `quantity` then
+    // counts only the units that are not held.
     let has_on_hand =
         reader(delimiter).headers().is_ok_and(|header| header.iter().any(|cell| simplified(cell) == "onhand"));
     if has_on_hand && renamed.iter().all(|(field, _)| field != "quantity") {
@@ -107,16 +109,17 @@ fn is_quoted_correctly(mut source: &str, row: &StringRecord) -> bool {
     true
 }
 
-/// A value without spaces around it. After a space, the reader has left the quotes in place.
+/// Removes the spaces and quotes around a value. The CSV reader leaves quotes in place if a space precedes them.
 fn trimmed(cell: &str) -> &str {
     cell.trim().strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(cell.trim())
 }
 
-/// Makes `Max Quantity` equal to `max_quantity`.
+/// Reduces the name of a column to lower case without separators, so that `Max Quantity` matches `max_quantity`.
 fn simplified(column: &str) -> String {
     trimmed(column).to_lowercase().replace([' ', '_', '-', '.'], "")
 }
 
+/// What the first row of a CSV file says about its columns.
 struct Header {
     width: usize,
     /// Each field that the file has, with its column.
@@ -125,7 +128,8 @@ struct Header {
 }
 
 impl Header {
-    /// `names` are the names of the columns for [`FIELDS`].
+    /// Finds the column of each field in the header `row`. `names` has the expected column name for each of [`FIELDS`].
+    /// Fails if a required column is missing, or if a field has several columns.
     fn parse(row: &StringRecord, names: [&str; FIELDS.len()], purpose: Purpose) -> Result<Self, String> {
         let cells: Vec<String> = row.iter().map(simplified).collect();
         // To ignore a misspelt maximum would list the stocks without their limits.

@@ -1,6 +1,20 @@
-//! Files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
+//! Reads files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
 //!
-//! Nothing is dropped or changed silently: a value is read exactly, named in a note, or the whole file is rejected.
+//! Such files often come from a spreadsheet or another shop, with their own encoding, delimiter and number format. A
+//! wrong guess would sell goods at the wrong price. So nothing is dropped or changed silently: a value is read exactly,
+//! or a note says how it was read, or the whole file is rejected.
+//!
+//! [`import_stocks`] does the work; begin reading there. It decodes the bytes and splits them into fields of text, as
+//! TOML or with `csv.rs`. For CSV, `numbers.rs` then rewrites the numbers in plain form. Last, each stock is validated
+//! and becomes a [`Row`]. Faults are collected with their line numbers, so that one error reports several.
+//!
+//! ```text
+//! Name;Price;Quantity;Colour
+//! Mug;12,50 €;40;blue
+//! ```
+//!
+//! This file gives 40 mugs at 12.50, and two notes: the currency sign and the column `Colour` were ignored. The catalog
+//! reads its file with the stricter [`parse_stocks`], for which any note is an error.
 
 mod csv;
 mod numbers;
@@ -16,19 +30,19 @@ use toml::de::{DeTable, DeValue};
 
 use crate::config::{ConfigError, toml_error};
 
-/// What a file says about a stock.
+/// The fields that a file can give for a stock.
 pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
-/// Most faults in one error.
+/// The largest number of faults that one error message lists.
 const FAULTS_SHOWN_MAX: usize = 6;
-/// Most characters of a value in a message.
+/// The largest number of characters of a value that a message quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
 /// Parses and validates a file with stocks. The keys of the listings depend only on the names, so a catalog that starts
 /// again with an empty data directory does not list the stocks twice.
 ///
 /// # Errors
-/// One line with the first faults, each with its line in the file. What an import would only note is a fault here,
-/// because nobody may be watching.
+/// The error lists the first faults with their line numbers. Anything that [`import_stocks`] would only mention in a
+/// note is an error here, because nobody may be watching when a server starts.
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     let import = import_stocks(text.as_bytes(), &[], Purpose::Add)?;
     if !import.notes.is_empty() {
@@ -45,11 +59,12 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     Ok(import.stocks.iter().map(listing).collect())
 }
 
-/// What a file is read for.
+/// Why a file is read, which decides the fields that it must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
+    /// The file adds new stocks, so each needs a name, a price and a quantity.
     Add,
-    /// Adds stocks, and changes existing ones.
+    /// The file adds stocks and changes existing ones, so only the name is required.
     Update,
 }
 
@@ -81,9 +96,10 @@ impl Row {
     }
 }
 
+/// The result of reading a file with stocks.
 #[derive(Debug)]
 pub struct Import {
-    /// At least one, each with its own name.
+    /// The stocks of the file. There is at least one, and no name appears twice.
     pub stocks: Vec<Row>,
     /// What was ignored or interpreted. The caller must show these to the user.
     pub notes: Vec<String>,
@@ -137,7 +153,8 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     }
 }
 
-/// A wrong guess of the encoding cannot change a stock, because names and digits are ASCII.
+/// Decodes a file as UTF-8, as UTF-16 with a byte order mark, or else as Windows-1252. A wrong guess cannot change a
+/// stock, because names and digits are ASCII.
 fn decode(file: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         // Half a character at the end becomes NUL, so that the truncated file is rejected.
@@ -154,6 +171,7 @@ fn decode(file: &[u8]) -> String {
     }
 }
 
+/// Quotes a value for an error message, and cuts it after [`QUOTED_CHARS_MAX`] characters.
 fn quoted(value: &str) -> String {
     match value.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}...", &value[..end]),
@@ -167,7 +185,7 @@ fn is_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with('#')
 }
 
-/// What is wrong, by line.
+/// The mistakes that were found in a file, each with its line number.
 #[derive(Default)]
 struct Faults(Vec<(usize, String)>);
 
@@ -176,6 +194,7 @@ impl Faults {
         self.0.push((line, reason));
     }
 
+    /// Succeeds if there are no faults. Otherwise the error lists the first ones, in the order of their lines.
     fn into_result(mut self) -> Result<(), ConfigError> {
         if self.0.is_empty() {
             return Ok(());
@@ -196,6 +215,7 @@ struct RawStock {
     fields: Vec<Field>,
 }
 
+/// One value of a stock as text, with the line in which the file has it.
 struct Field {
     line: usize,
     name: String,
@@ -203,6 +223,8 @@ struct Field {
 }
 
 impl RawStock {
+    /// Validates the fields of this stock, and adds each mistake to `faults`. Returns `None` if a value is invalid or a
+    /// required one is missing.
     fn row(&self, purpose: Purpose, faults: &mut Faults) -> Option<Row> {
         for Field { line, name, .. } in self.fields.iter().filter(|field| !FIELDS.contains(&field.name.as_str())) {
             faults.add(*line, format!("unknown field {name:?}, expected one of {}", FIELDS.join(", ")));
@@ -237,13 +259,15 @@ impl RawStock {
         self.fields.iter().find(|field| field.name == name)
     }
 
-    /// `None` if the field is missing or invalid.
+    /// Parses the field `name`. Returns `None` if the field is missing or invalid; an invalid one is also added to
+    /// `faults`.
     fn read<T>(&self, name: &str, faults: &mut Faults, parse: fn(&str) -> Result<T, InvalidValue>) -> Option<T> {
         let Field { line, value, .. } = self.field(name)?;
         parse(value).map_err(|invalid| faults.add(*line, format!("{invalid}, got {}", quoted(value)))).ok()
     }
 }
 
+/// Parses a price, and rejects one that has an exponent or would have to be rounded.
 fn price(text: &str) -> Result<Cents, InvalidValue> {
     // Parsing alone would round 1.00000001, and accept 1.23E+05, from which a spreadsheet has cut digits.
     let decimals = text.split_once('.').map_or(0, |(_, decimals)| decimals.trim_end_matches('0').len());
@@ -253,16 +277,18 @@ fn price(text: &str) -> Result<Cents, InvalidValue> {
     text.parse()
 }
 
-/// Parses a maximum, which is at least 1, or `none`.
+/// Parses the limit of a quantity: a whole number from 1, or the word `none` for no limit.
 pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
     if text.eq_ignore_ascii_case("none") { Ok(None) } else { amount(text, 1).map(Some) }
 }
 
+/// Parses a number of units from `min` to [`STOCK_QUANTITY_MAX`].
 fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
     let amount = text.parse().ok().filter(|amount| (min..=STOCK_QUANTITY_MAX).contains(amount));
     amount.ok_or_else(|| InvalidValue(format!("expected a whole number from {min} to {STOCK_QUANTITY_MAX}")))
 }
 
+/// Splits a TOML file into stocks that are not validated yet, one for each `[[stock]]` table.
 fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, ConfigError> {
     let document = DeTable::parse(text).map_err(|error| toml_error(text, error))?;
     let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();

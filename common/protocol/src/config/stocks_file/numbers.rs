@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Faults, Field, RawStock, quoted};
 
 const CURRENCY_SIGNS: [char; 5] = ['$', '€', '£', '¥', '₹'];
-/// What can stand between thousands. The last two are no-break spaces.
+/// The characters that can separate thousands. The last two are no-break spaces.
 const SEPARATORS: [char; 7] = [',', '.', '\'', '’', ' ', '\u{a0}', '\u{202f}'];
 
 /// Rewrites prices and quantities as plain numbers, and returns notes for the user. Anything that is not a number stays
@@ -64,7 +64,8 @@ pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<St
     currencies.iter().map(|sign| format!("ignored the currency sign {sign}")).chain(example).collect()
 }
 
-/// The number without separators and trailing zeros, if it is valid with this decimal mark.
+/// Rewrites a number without thousands separators and trailing zeros, assuming that `mark` is its decimal mark:
+/// `1.234,50` with `,` becomes `1234.5`. Returns `None` if the text is not a valid number with this mark.
 fn plain(text: &str, mark: char) -> Option<String> {
     let (integer, decimals) = text.split_once(mark).unwrap_or((text, ""));
     let groups: Vec<&str> = integer.split(SEPARATORS).collect();
