@@ -8,9 +8,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::security::tls::{Connector, Tls};
 
-/// TCP and TLS take one round trip each. At 200 ms, this leaves time to repeat a lost first packet.
+/// The time limit for opening a connection. TCP and TLS take one round trip each, so even with round trips of 200 ms
+/// there is time to repeat a lost first packet.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Well below the idle timeout of the servers, so that no request uses a connection that the server is closing.
+/// How long an unused connection is kept for the next request. This is well below the idle timeout of the servers, so
+/// that no request uses a connection that the server is just closing.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a call or the handshake of a link has failed.
@@ -33,12 +35,12 @@ pub enum CallError {
     Api(ApiError),
 }
 
-/// A user's token, and where it may go.
+/// The token that a user's command sends with its requests, and whether it may be sent unencrypted.
 #[derive(Debug, Clone)]
 pub struct UserToken {
     /// The value of the header `Authorization`.
     pub authorization: HeaderValue,
-    /// Whether the user allows it to go to other machines without TLS.
+    /// Whether the user allows the token to be sent to other machines without TLS.
     pub over_http: bool,
 }
 
@@ -61,6 +63,7 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// Creates a client without TLS and without a token.
     pub fn new() -> Self {
         Connector::default().caller()
     }
@@ -76,12 +79,14 @@ impl Caller {
         Self { has_tls: connector.is_on(), client, public_hosts: None, token: None }
     }
 
-    /// For callers outside the cluster's network: [`Self::url`] replaces each of these hosts with its public name.
+    /// Adapts the client for use outside the cluster's network. `hosts` maps each internal host name to its public
+    /// name, which [`Self::url`] then uses instead.
     #[must_use]
     pub fn with_public_hosts(self, hosts: BTreeMap<String, String>) -> Self {
         Self { public_hosts: Some(Arc::new(hosts)), ..self }
     }
 
+    /// Builds the URL for `path` at `address` (`host:port`). The scheme is `https` if this client uses TLS.
     pub fn url(&self, address: impl Display, path: &str) -> String {
         let scheme = if self.has_tls { "https" } else { "http" };
         if let Some(hosts) = &self.public_hosts
@@ -93,7 +98,8 @@ impl Caller {
         format!("{scheme}://{address}{path}")
     }
 
-    /// The client itself, for requests that need more than [`Self::get_json`] and [`Self::post_json`]. It sends no token.
+    /// Returns the underlying client, for requests that need more than [`Self::get_json`] and [`Self::post_json`].
+    /// Requests made with it carry no token.
     pub fn http(&self) -> &reqwest::Client {
         &self.client
     }
@@ -108,7 +114,9 @@ impl Caller {
         self.request(Method::POST, url.as_ref())
     }
 
-    /// Commands refuse exposed addresses that the user has given. This also covers those that they learn from a response.
+    /// Begins a request. The user's token is added only if nobody on the network could read it, or if the user allows
+    /// that. Commands already refuse unsafe addresses that the user types; this check also covers addresses that a
+    /// command learns from a response.
     fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
         let request = self.client.request(method, url);
         match &self.token {
@@ -119,10 +127,12 @@ impl Caller {
         }
     }
 
+    /// Sends a `GET` and parses the JSON response. `timeout` covers the whole call.
     pub async fn get_json<A: DeserializeOwned>(&self, url: &str, timeout: Duration) -> Result<A, CallError> {
         call(self.get(url).timeout(timeout)).await
     }
 
+    /// Sends `body` as JSON in a `POST`, and parses the JSON response. `timeout` covers the whole call.
     pub async fn post_json<A: DeserializeOwned>(
         &self,
         url: &str,
@@ -132,7 +142,8 @@ impl Caller {
         call(self.post(url).json(body).timeout(timeout)).await
     }
 
-    /// Returns a successful response before its body has arrived. Only the connection has a time limit.
+    /// Sends `body` as JSON in a `POST`, and returns as soon as the headers of a successful response have arrived. Only
+    /// connecting has a time limit, so the caller can read a response of any length.
     pub async fn post_for_stream(&self, url: &str, body: &impl Serialize) -> Result<reqwest::Response, CallError> {
         send(self.post(url).json(body)).await
     }
@@ -176,6 +187,7 @@ async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A
     serde_json::from_slice(&body).map_err(|error| CallError::Broken(error.to_string()))
 }
 
+/// Sends a request on a connection that closes afterwards. A response with an error status becomes an error.
 async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, CallError> {
     // After two processes have swapped their addresses, a connection can lead to the wrong one. If a caller that polls
     // kept it open, the name would never be resolved again.
@@ -199,6 +211,7 @@ impl CallError {
         }
     }
 
+    /// Converts an error response of a server. The result is `Broken` if the body is not one of our JSON errors.
     pub(crate) fn of_response(status: u16, body: &[u8]) -> Self {
         match serde_json::from_slice::<ErrorBody>(body) {
             Ok(body) => Self::Api(body.error),
@@ -206,6 +219,8 @@ impl CallError {
         }
     }
 
+    /// Classifies an error of the HTTP or TLS library. `is_connect` says that it occurred while the connection was
+    /// being opened.
     pub(crate) fn of(error: &(dyn Error + 'static), is_timeout: bool, is_connect: bool) -> Self {
         if let Some(reason) = tls_error(error).filter(|reason| is_connect || rejects_certificate(reason)) {
             Self::Untrusted(reason.clone())

@@ -23,10 +23,11 @@ use crate::{
     security::tls::Connector,
 };
 
-/// Enough for a full batch with the longest error messages, or a list of all stocks.
+/// The largest response body that is read. It is enough for a full batch with the longest error messages, or for a list
+/// of all stocks.
 const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Dropping it closes the connection, unless that was upgraded.
+/// One HTTP/1.1 connection to a server. Dropping this value closes the connection, unless it was upgraded to a link.
 #[derive(Debug)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -78,6 +79,7 @@ impl Connection {
     }
 }
 
+/// Reads a whole response body. Fails if it is longer than `bytes_max`.
 pub(crate) async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, CallError> {
     let collected = Limited::new(body, bytes_max).collect().await;
     Ok(collected.map_err(|error| CallError::of(&*error, false, false))?.to_bytes())
@@ -96,6 +98,8 @@ pub async fn connect(address: &str) -> Result<TcpStream, CallError> {
     Ok(connected.map_err(|error| connect_error(&error))?.into_inner())
 }
 
+/// Classifies a failure to connect. The result is `Refused` only if the other host has actively refused the connection,
+/// because callers conclude from it that the process is not running.
 fn connect_error(error: &(dyn Error + 'static)) -> CallError {
     let mut causes = iter::successors(Some(error), |error| (*error).source());
     match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {

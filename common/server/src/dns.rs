@@ -21,18 +21,21 @@ use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::time::timeout;
 
+/// How long a cached answer is used without a new lookup.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a caller waits for a new answer before it uses the old one.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(20);
 /// The cache is cleared when it has more names.
 const NAMES_MAX: usize = 1_024;
 
-/// Addresses without a port.
+/// The addresses of one host name. Their port is always 0.
 type Addresses = Arc<[SocketAddr]>;
+/// A running lookup, for which several callers can wait.
 type Lookup = Shared<BoxFuture<'static, Result<Answer, Arc<io::Error>>>>;
 
 static NAMES: Names = Names { entries: Mutex::new(BTreeMap::new()), fresh_for: FRESH_FOR };
 
+/// The cache, with one entry for each host name.
 struct Names {
     entries: Mutex<BTreeMap<String, CacheEntry>>,
     fresh_for: Duration,
@@ -51,7 +54,8 @@ struct Answer {
 }
 
 impl Names {
-    /// Returns the previous addresses if the lookup is slow or fails.
+    /// Returns the addresses of `host`. If the cached answer is missing or no longer fresh, starts `look_up`, unless a
+    /// lookup is running already. If that lookup is slow or fails, an old answer is returned where there is one.
     async fn find<F>(&self, host: &str, look_up: impl FnOnce(String) -> F) -> io::Result<Addresses>
     where
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
@@ -81,6 +85,7 @@ impl Names {
         Ok(answer.addresses)
     }
 
+    /// Whether the cache has an answer for `host`, however old.
     fn is_known(&self, host: &str) -> bool {
         self.entries().get_mut(host).is_some_and(|entry| {
             entry.take_answer();
@@ -94,7 +99,7 @@ impl Names {
 }
 
 impl CacheEntry {
-    /// Stores the answer of a completed lookup.
+    /// If the running lookup has finished, stores its answer. After a failed lookup, the previous answer stays.
     fn take_answer(&mut self) {
         if let Some(answer) = self.lookup.as_ref().and_then(|lookup| lookup.clone().now_or_never()) {
             self.answer = answer.ok().or(self.answer.take());
@@ -107,7 +112,8 @@ async fn resolve(host: String) -> io::Result<Addresses> {
     Ok(tokio::net::lookup_host((host, 0)).await?.collect())
 }
 
-/// Sends a request without a time limit on the first lookup of the name, for programs that do not retry.
+/// Resolves the host name of a request, and then sends the request. A slow first lookup therefore does not count
+/// against the request's timeout. This is for programs that do not retry.
 pub async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::Response> {
     let (client, request) = request.build_split();
     let request = request?;

@@ -1,8 +1,45 @@
-//! The infrastructure that all processes share: startup, configuration, logs, metrics, listeners, the HTTP server, calls
-//! between processes, and graceful shutdown.
+//! What every server of the stock bazaar needs, apart from its own job.
 //!
-//! Each module uses only those before it: `dns`, `storage`, `backup`, `telemetry`, `security`, `client`, `process`,
-//! `http`, `link`, `openapi`.
+//! The order replicas, the catalog and the frontends do different work, but they all start, listen, call each other,
+//! report and stop in the same way. This crate has that common code, so that a limit or a security check is written
+//! once and holds on every port. The rules of the shop are in `bazaar_shop`, and the messages in `bazaar_protocol`.
+//!
+//! # The parts
+//!
+//! | module | job |
+//! |---|---|
+//! | [`process`] | Starts and ends a process: arguments, logs, runtime, signals. |
+//! | [`http`] | Serves HTTP, with limits on connections, bodies and time. |
+//! | [`link`] | Keeps lasting connections between processes. Trades, Raft messages and leases travel over them. |
+//! | [`client`], [`connection`], [`dns`] | Open connections, and make the rare calls that need no link. |
+//! | [`security`] | Encrypts connections, and decides who may send which request. |
+//! | [`telemetry`] | Writes logs, metrics, traces and warnings. |
+//! | [`storage`], [`backup`] | Guard the data directory and its disk, and define the format of a backup. |
+//! | [`openapi`] | Builds the description of a listener's API from its handlers. |
+//!
+//! # Invariants
+//!
+//! - A client cannot make a server use unlimited memory, connections or time. Where clients compete for a resource,
+//!   each one gets only a share of it.
+//! - A listener that other machines can reach uses TLS, unless the operator has passed `--insecure`.
+//! - Slow work stays off the threads of the runtime, because those threads must answer heartbeats and renew leases in
+//!   time. Even log lines are written by a separate thread.
+//!
+//! # Example: the life of a server
+//!
+//! ```text
+//! main_with          starts the log and the runtime, and turns SIGTERM into a cancelled token
+//!   load_config      reads the configuration file, and applies the security flags
+//!   bind             opens a port; fails if other machines could reach it without TLS
+//!   openapi::finish  turns the handlers into routes, and adds GET /openapi.json
+//!   serve            answers requests until the token is cancelled, then finishes the open ones
+//! main_with          flushes the log, and exits with code 0, or 1 after an error
+//! ```
+//!
+//! # Where to begin
+//!
+//! Read [`process::start::main_with`] first, and then the introductions of [`http`] and [`link`]. The files `cli.rs`
+//! and `startup.rs` of the frontend show a whole server that is built from these parts.
 
 pub mod backup;
 pub mod client;

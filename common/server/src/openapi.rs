@@ -30,7 +30,7 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 
 /// `/docs` shows the operations in this order.
 const TAGS: [&str; 9] = ["stocks", "orders", "baskets", "events", "accounts", "cache", "raft", "operations", "probes"];
-/// These need no token on any listener.
+/// The paths that need no token on any listener.
 const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/openapi.json"];
 
 /// The errors of an operation that goes through the log.
@@ -80,12 +80,13 @@ pub struct ClusterHeader(
 #[schema(pattern = "^ready\n$")]
 pub struct Ready(pub String);
 
-/// Gets its version and license from Cargo.
+/// The part of the description that all listeners share. utoipa takes its version and license from Cargo.
 #[derive(OpenApi)]
 #[openapi(components(schemas(ErrorBody, Problem)))]
 struct Base;
 
-/// utoipa would take an argument of the type `Bytes` for the request body.
+/// The finished description as JSON. It has a type of its own, because utoipa would take a handler's argument of the
+/// type `Bytes` for the request body.
 #[derive(Clone)]
 struct Document(Bytes);
 
@@ -100,7 +101,8 @@ async fn openapi(State(Document(document)): State<Document>) -> impl IntoRespons
     ([(header::CONTENT_TYPE, "application/json")], document)
 }
 
-/// Adds `GET /openapi.json`. The listener rejects query parameters that the description does not have.
+/// Completes the description of `routes`, and adds the route `GET /openapi.json`, which serves it. The returned routes
+/// reject query parameters that the description does not list.
 ///
 /// # Panics
 /// If `x-errors` contains anything but error kinds.
@@ -139,6 +141,7 @@ pub fn finish(routes: OpenApiRouter, title: &str, description: &str) -> Routes {
     Routes { router: router.merge(own_route.with_state(Document(document))), parameters }
 }
 
+/// Iterates over the fields of a JSON object. Any other value has none.
 fn fields(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
     object.as_object_mut().into_iter().flatten()
 }
@@ -147,8 +150,9 @@ fn reference(section: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{section}/{name}") })
 }
 
-/// utoipa allows `null` in every `Option`. But a response either always has a field, or leaves it out when it has no
-/// value. Only the cursors of pages do both. Request bodies, whose names end in `Body`, do accept `null`.
+/// Removes `null` from the types of optional response fields. utoipa allows `null` for every `Option`, but our
+/// responses leave such a field out when it has no value. Required fields, the cursors of pages (`next_…`) and request
+/// bodies (`…Body`) can really be `null`, and stay as they are.
 fn omit_nulls(schemas: &mut Value) {
     for (_, schema) in fields(schemas).filter(|(name, _)| !name.ends_with("Body")) {
         let required = schema["required"].as_array().cloned().unwrap_or_default();
@@ -165,6 +169,7 @@ fn omit_nulls(schemas: &mut Value) {
     }
 }
 
+/// Replaces a schema of the form "one of `null` and X" with X.
 fn remove_null_variant(schema: &mut Value) {
     if let Some([first, second]) = schema["oneOf"].as_array().map(Vec::as_slice)
         && (first["type"] == "null" || second["type"] == "null")
@@ -247,12 +252,12 @@ fn error_response() -> Value {
     })
 }
 
-/// These headers, and those of every response.
+/// Returns references to the descriptions of the headers `names`, and of the headers that every response has.
 fn header_references<'a>(names: impl Iterator<Item = &'a str>) -> Value {
     names.chain(["X-Request-Id", "Cache-Control"]).map(|name| (name, reference("headers", name))).collect()
 }
 
-/// All response headers.
+/// Returns the descriptions of all response headers, by name.
 fn headers() -> Value {
     let text = |pattern, about| json!({"description": about, "schema": {"type": "string", "pattern": pattern}});
     let integer = |minimum, about| json!({"description": about, "schema": {"type": "integer", "minimum": minimum}});

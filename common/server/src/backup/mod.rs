@@ -1,12 +1,20 @@
 //! The format of backup files.
 //!
+//! A backup is a snapshot of one replica's state, which is a folder of database files, packed into a single file. It
+//! may lie on a disk for years or travel through a pipe. So it is written and read in one pass, and it carries its own
+//! checksums.
+//!
 //! ```text
 //! header   "BAZAARBK", format (u32), length of the manifest (u32), manifest (JSON), CRC-32 of all these (u32)
 //! files    the content of each file, in the order of the manifest, which has their sizes and CRC-32
 //! trailer  BLAKE3 of header and files (32 bytes)
 //! ```
 //!
-//! Numbers are big-endian. The trailer detects any damage; the other checksums locate it.
+//! Numbers are big-endian. The trailer detects any damage, and the other checksums tell where it is. If one bit of the
+//! second file flips, for example, the reader stops after that file and names it in the error.
+//!
+//! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
+//! before it creates a file, so a forged backup cannot write outside the target folder.
 
 #[cfg(test)]
 mod tests;
@@ -25,14 +33,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
 
+/// The first bytes of every backup file.
 pub const MAGIC: [u8; 8] = *b"BAZAARBK";
-/// In place of a file name: standard input or standard output.
+/// A user gives this file name to read a backup from standard input, or to write one to standard output.
 pub const STANDARD_STREAM: &str = "-";
 const FORMAT: u32 = 1;
-/// Enough for a snapshot with the maximum number of files.
+/// The largest manifest that is written or read. It is enough for a snapshot with the maximum number of files.
 const MANIFEST_BYTES_MAX: u32 = 64 * 1024 * 1024;
 const READ_BYTES: usize = 256 * 1024;
 
+/// The table of contents of a backup: where and when it was taken, and which files it has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub cluster_id: String,
@@ -65,7 +75,7 @@ pub struct Verified {
     pub checksum: String,
 }
 
-/// A new cluster with the data of a backup.
+/// The report of a restore, which creates a new cluster from the data of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     pub cluster_id: String,
@@ -78,20 +88,20 @@ pub struct Restored {
     pub digest: String,
 }
 
-/// A new cluster with the data of stopped replicas.
+/// The report of a recovery, which creates a new cluster from the data directories of stopped replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
     #[serde(flatten)]
     pub restored: Restored,
-    /// Whether it is certain to have everything that was acknowledged.
+    /// Whether the new cluster is certain to have every operation that the old one acknowledged.
     pub complete: bool,
-    /// The newest log first.
+    /// The data directories that were read, beginning with the one that has the newest log.
     pub sources: Vec<RecoverySource>,
     /// States, log entries and folders that were not used, each with the reason.
     pub skipped: Vec<String>,
     /// The voters of the old cluster of which no intact log was read.
     pub unread_voters: BTreeSet<ReplicaId>,
-    /// The newest entry of which the sources know, if the recovery did not reach it.
+    /// If the recovery ended before the newest log entry that any source knows of, the position of that entry.
     pub lost_through: Option<LogPosition>,
     /// The number of orders that a source knew to be committed.
     pub committed_orders: u64,
@@ -103,12 +113,13 @@ pub struct Recovered {
 pub struct RecoverySource {
     pub directory: String,
     pub replica: Option<ReplicaId>,
-    /// The last entry that can be read.
+    /// The last log entry that can be read from this directory.
     pub log_end: Option<LogPosition>,
-    /// Why the log may have been longer.
+    /// What is wrong with this directory, if its log may have had more entries than can be read.
     pub damage: Option<String>,
 }
 
+/// Why a backup could not be read or unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error("not a bazaar backup")]
@@ -129,6 +140,7 @@ pub enum ArchiveError {
 pub trait Files {
     type File: Read;
 
+    /// Opens one of the files that the manifest lists.
     fn open(&mut self, file: &SnapshotFile) -> io::Result<Self::File>;
 }
 
@@ -156,7 +168,7 @@ impl Sink for SnapshotDir {
     }
 }
 
-/// Discards the files, to check a backup only.
+/// A destination that discards all files. Use it to verify a backup without unpacking it.
 #[derive(Debug)]
 pub struct NullSink;
 
@@ -177,6 +189,7 @@ pub struct Archive<F: Files> {
     hasher: blake3::Hasher,
 }
 
+/// The part of the backup file that an [`Archive`] is producing at the moment.
 #[derive(Debug)]
 enum Part<R> {
     Header(Cursor<Vec<u8>>),
@@ -185,6 +198,8 @@ enum Part<R> {
 }
 
 impl<F: Files> Archive<F> {
+    /// Prepares a backup of the files that `manifest` lists. Fails if a file name is invalid or the manifest is too
+    /// large.
     pub fn new(manifest: &Manifest, files: F) -> io::Result<Self> {
         check_manifest(&manifest.files)?;
         Ok(Self {
@@ -195,6 +210,8 @@ impl<F: Files> Archive<F> {
         })
     }
 
+    /// Moves on to the next file, or to the trailer after the last file. Fails if the file that has just ended was
+    /// shorter than the manifest says.
     fn next_part(&mut self) -> io::Result<Part<F::File>> {
         if let Part::File(file) = &self.part
             && file.limit() > 0
@@ -227,6 +244,7 @@ impl<F: Files> Read for Archive<F> {
     }
 }
 
+/// Encodes the header of a backup file, including its checksum.
 fn header(manifest: &Manifest) -> io::Result<Vec<u8>> {
     let manifest = serde_json::to_vec(manifest).expect("a manifest is plain JSON");
     let length = u32::try_from(manifest.len()).ok().filter(|length| *length <= MANIFEST_BYTES_MAX);
@@ -266,11 +284,12 @@ pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified,
     Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
 }
 
-/// Reads only the beginning of a backup. The rest is not verified.
+/// Reads and checks the header of a backup, and returns its manifest. The files after the header are not verified.
 pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
     read_header(&mut Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 })
 }
 
+/// Reads the header, and checks its format, its checksum and the file names in its manifest.
 fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     let mut magic = [0; MAGIC.len()];
     let found = input.read_up_to(&mut magic)?;
@@ -304,6 +323,7 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     Ok(manifest)
 }
 
+/// Copies the next file of the backup to `sink`, and checks its size and checksum against the manifest.
 fn read_file<S: Sink>(
     input: &mut Input<impl Read>,
     file: &SnapshotFile,
@@ -355,7 +375,7 @@ impl<R: Read> Read for Input<R> {
 }
 
 impl<R: Read> Input<R> {
-    /// Reads at least one byte; returns 0 at the end.
+    /// Reads some bytes into `buffer` and returns their number, which is 0 at the end of the input.
     fn read_some(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
         loop {
             match self.read(buffer) {
@@ -365,7 +385,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Fills the buffer, or reads to the end.
+    /// Reads until `buffer` is full or the input ends, and returns the number of bytes read.
     fn read_up_to(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -377,6 +397,7 @@ impl<R: Read> Input<R> {
         Ok(filled)
     }
 
+    /// Fills `buffer` completely. If the input ends before that, the error names `part` as the place.
     fn read_all(&mut self, buffer: &mut [u8], part: &str) -> Result<(), ArchiveError> {
         let found = self.read_up_to(buffer)?;
         if found == buffer.len() { Ok(()) } else { Err(ArchiveError::Truncated(part.into())) }

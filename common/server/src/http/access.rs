@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Permits the monitor's certificate nothing but reading `/metrics`. Every request to an internal listener passes this
-/// before it is routed, so a new route is closed to the monitor even without [`Tls::only`].
+/// Rejects a request with the monitoring system's certificate, unless it reads `/metrics`. Every request to an internal
+/// listener passes this check before it is routed, so a new route is closed to the monitor even without [`Tls::only`].
 pub(super) fn confine_monitor(request: &Request) -> Result<(), ApiError> {
     let is_monitor = request.extensions().get::<Peer>() == Some(&Peer(Identity::Monitor));
     let reads_metrics = matches!(*request.method(), Method::GET | Method::HEAD) && request.uri().path() == "/metrics";

@@ -14,10 +14,12 @@ use crate::{
     telemetry::metrics::REFUSED_CONNECTIONS,
 };
 
-/// An idle connection closes within this time. If it does not, it is busy, and the next one is asked.
+/// How long to wait for a connection that was asked to close. An idle connection closes within this time. One that
+/// stays open is busy, so the client's next connection is asked.
 const CLOSE_NEXT_AFTER: Duration = Duration::from_millis(50);
 
-/// Cheap to clone.
+/// The limited number of connections that a listener may have open. Each open connection holds one [`Slot`]. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(crate) struct Slots {
     pool: Pool,
@@ -29,6 +31,7 @@ pub(crate) struct Slots {
 struct Open {
     /// The connections that were not asked to close yet, oldest first.
     by_client: HashMap<Client, BTreeMap<u64, CancellationToken>>,
+    /// The number of connections opened so far. Each connection is identified by its number.
     count: u64,
 }
 
@@ -46,13 +49,14 @@ impl Slots {
         Self { pool: Pool::new(connections_max), open: Arc::default(), shutdown }
     }
 
-    /// `None` if the client has its share.
+    /// Takes a slot for a new connection. Returns `None` if the client has already used up its share.
     pub(crate) fn try_take(&self, client: &Client) -> Option<Slot> {
         self.pool.try_take_one(client).map(|share| self.register(share))
     }
 
-    /// Closes the oldest connections of the current client until it can open another. Many clients can have one address,
-    /// and the idle connections of one must not lock out the others. `None` if they all stay busy.
+    /// Takes a slot for a client that has used up its share, by closing that client's oldest connections. Many users
+    /// can be behind one address, and the idle connections of one user must not lock out the others. Returns `None` if
+    /// no slot becomes free in time.
     pub(crate) async fn replace_oldest(&self) -> Option<Slot> {
         let client = Client::current();
         let closing = async {
@@ -77,6 +81,7 @@ impl Slots {
         }
     }
 
+    /// Records a new connection, so that it can later be asked to close.
     fn register(&self, share: Share) -> Slot {
         let mut open = self.open();
         let closing = self.shutdown.child_token();

@@ -72,6 +72,7 @@ impl BodyWatch {
     }
 }
 
+/// Reads and discards a body, until it ends or exceeds the limit.
 async fn drain(mut body: Body) {
     let mut discarded = 0;
     while let Some(Ok(frame)) = body.frame().await {
@@ -82,9 +83,10 @@ async fn drain(mut body: Body) {
     }
 }
 
+/// The rest of a request body that the handler has dropped.
 struct Unread {
     body: Body,
-    /// Whether the handler has read any of it. The client has then received '100 Continue'.
+    /// Whether the handler has started to read the body. If so, a client that asked for '100 Continue' has received it.
     is_begun: bool,
 }
 

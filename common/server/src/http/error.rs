@@ -22,11 +22,13 @@ impl ApiFailure {
         Self(ApiError::new(kind, message))
     }
 
+    /// Creates an error of the kind `invalid_request`.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self(ApiError::invalid(message))
     }
 
-    /// See [`ApiError::undecided`].
+    /// Adds an outcome to the error of a write that the leader has not decided. `may_be_retry` says that an earlier
+    /// attempt with the same key may have been executed. See [`ApiError::undecided`].
     #[must_use]
     pub fn undecided(self, may_be_retry: bool) -> Self {
         Self(self.0.undecided(may_be_retry))
@@ -119,6 +121,7 @@ impl Problem {
     }
 }
 
+/// Builds the response for `error` around its JSON `body`, with the status and the headers that its kind requires.
 fn with_status(error: &ApiError, body: Vec<u8>) -> Response {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = (status, [(header::CONTENT_TYPE, "application/json")], body).into_response();

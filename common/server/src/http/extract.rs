@@ -23,7 +23,8 @@ use crate::{
     security::{audit::Requester, auth::Sender},
 };
 
-/// A body gets this time again and again while it arrives at [`BODY_BYTES_PER_SECOND_MIN`].
+/// The interval at which the speed of a request body is checked. The request fails if the body has arrived more slowly
+/// than [`BODY_BYTES_PER_SECOND_MIN`] during one interval.
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request body of at most `MAX` bytes.
@@ -55,6 +56,7 @@ impl<S: Sync> FromRequestParts<S> for Requester {
     }
 }
 
+/// Reads a whole request body. Fails if it is larger than `bytes_max` or arrives too slowly.
 async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
     let too_large =
         || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
@@ -103,6 +105,7 @@ impl<S: Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for Json<T, 
     }
 }
 
+/// Parses a request body. An error tells the client what is wrong, and at which line and column.
 pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
     serde_json::from_slice(body).map_err(|error| {
         let text = error.to_string();
@@ -137,16 +140,17 @@ pub fn accept_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiFai
     Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message))
 }
 
-/// Ignores the parameters of the `Content-Type`.
+/// Whether a `Content-Type` header names the media type `wanted`. Case and parameters such as `charset` are ignored.
 pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
     let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
     essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
 }
 
-/// The key in the header `Idempotency-Key`, or in `X-Idempotency-Key`, as some libraries call it.
+/// Returns the key in the header `Idempotency-Key`, or in `X-Idempotency-Key`, as some libraries call it.
 ///
 /// # Errors
-/// Whenever the client may have meant another key than the one that this would return. Its retry could buy twice.
+/// If the key is invalid, the header is repeated, the two headers differ, or the name of a header looks like a
+/// misspelling. Guessing could pick another key than the client meant, and its retry would then buy twice.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
     let mut found = None;
     for (name, value) in headers.iter().filter(|(name, _)| name.as_str().contains("idempoten")) {
@@ -164,13 +168,15 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Ap
     Ok(found.map(|(_, key)| key))
 }
 
-/// Whether the client may have chosen a key in a header. An invalid one counts, because an earlier attempt may have had a
-/// valid one. If so, only the leader can say that the request was not applied.
+/// Whether the client has tried to send an idempotency key in a header. Such a request may be a retry, so only the
+/// leader can say that it was not applied. An invalid key counts too, because an earlier attempt may have had a valid
+/// one.
 pub fn has_key_header(headers: &HeaderMap) -> bool {
     !matches!(idempotency_key(headers), Ok(None))
 }
 
-/// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.
+/// Reads the header `X-Cluster-Id`, which names the cluster that issued the order numbers and versions in a message.
+/// Fails if the header is invalid or repeated.
 pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
     let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
@@ -188,7 +194,8 @@ pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Resp
     response
 }
 
-/// The version in the header `If-Match`, which holds the `ETag` of a stock. If the tag names no cluster, `X-Cluster-Id` can.
+/// Reads the stock version that a trade requires from the header `If-Match`, which holds the `ETag` of the stock. If
+/// the tag names no cluster, the cluster is taken from the header `X-Cluster-Id`.
 pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, ApiFailure> {
     let named = named_cluster(headers)?;
     let mut tags = headers.get_all(header::IF_MATCH).iter();
@@ -205,8 +212,8 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, Ap
     }
 }
 
-/// Rejects the header `If-Match` of a batch, which names no stock. Ignoring it could
-/// execute trades that the client wanted rejected.
+/// Fails if a batch of trades has the header `If-Match`. The header cannot say which stock it means, and ignoring it
+/// could execute trades that the client wanted rejected.
 pub fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
     if headers.contains_key(header::IF_MATCH) {
         return Err(ApiFailure::invalid("a batch cannot have If-Match; send stock_version in each trade"));
@@ -234,6 +241,7 @@ pub fn json_line<T: Serialize>(value: &T) -> Vec<u8> {
     line
 }
 
+/// The parsed query string of a request. Unlike axum's extractor of this name, it fails with one of our JSON errors.
 #[derive(Debug)]
 pub struct Query<T>(pub T);
 

@@ -15,18 +15,20 @@ use tokio::{net::TcpStream, sync::Notify, time::timeout};
 /// How long a request waits for its share. Waiting slows a client down; after a quick rejection it would send again at
 /// once, which costs more.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
-/// A request is small if this many of its size fit into the pool.
+/// A request counts as small if this many requests of its size fit into the pool.
 const SMALL_PER_POOL: usize = 512;
-/// A client's only request leaves at least this fraction of the pool, for single units.
+/// A client that holds nothing yet may take more than its usual share with one request. But more than the pool's size
+/// divided by this number must stay free, for requests of a single unit.
 const RESERVES_PER_POOL: usize = 64;
-/// A client may hold so many single units for each free one.
+/// A client that takes units one at a time may hold this many for each unit that stays free. A client that is alone
+/// thus gets seven eighths of the pool.
 const SINGLES_PER_FREE: usize = 7;
 
 tokio::task_local! {
     static CURRENT: Client;
 }
 
-/// Whose share a request uses.
+/// The party to which a request is charged. All requests of one client count against the same share of a [`Pool`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Client {
     /// The name of the request's token.
@@ -57,7 +59,8 @@ impl Client {
         CURRENT.try_with(Clone::clone).unwrap_or(Self::Process)
     }
 
-    /// Runs `work` for this client.
+    /// Runs `work` with this client as the [current one](Self::current), so that whatever `work` takes from a pool
+    /// counts against this client's share.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
@@ -78,16 +81,18 @@ struct PoolState {
     released: Notify,
 }
 
-/// A client and the binary logarithm of its requests' size.
+/// Identifies a queue of waiting requests: their client, and the binary logarithm of their size. A small request
+/// therefore does not wait behind a large one.
 type QueueKey = (Client, u32);
 
 #[derive(Debug)]
 struct PoolUsage {
     free: usize,
-    /// Only clients that hold something.
+    /// The number of units that each client holds. Clients that hold none have no entry.
     held: HashMap<Client, usize>,
-    /// Only queues in which requests wait. The first request of a queue holds its lock and competes for free units, so a
-    /// client gains nothing from sending many. Each request has a connection, which bounds their number.
+    /// The queues in which requests are waiting; an empty queue is removed. Only the first request of a queue competes
+    /// for free units, so a client gains nothing from sending many. The limit on connections bounds the number of
+    /// waiting requests.
     queues: HashMap<QueueKey, Queue>,
 }
 
@@ -98,11 +103,13 @@ struct Queue {
 }
 
 impl Pool {
+    /// Creates a pool with `size` free units.
     pub fn new(size: usize) -> Self {
         let state = PoolUsage { free: size, held: HashMap::new(), queues: HashMap::new() };
         Self(Arc::new(PoolState { size, state: Mutex::new(state), released: Notify::new() }))
     }
 
+    /// The number of units in the pool, free or held.
     pub fn size(&self) -> usize {
         self.0.size
     }
@@ -112,12 +119,13 @@ impl Pool {
         self.size() - self.state().free
     }
 
-    /// Takes one unit, unless the client has its share.
+    /// Takes one unit without waiting. Returns `None` if the client has already used up its share.
     pub fn try_take_one(&self, client: &Client) -> Option<Share> {
         self.try_take(client, 1)
     }
 
-    /// How many single units the client must return before it can take one. Its share shrinks when others take more.
+    /// Returns how many units the client must give back before it may take another single unit. This can be more than
+    /// one, because a client's share shrinks when other clients take units.
     pub fn excess(&self, client: &Client) -> usize {
         let state = self.state();
         let held = state.held.get(client).copied().unwrap_or(0);
@@ -127,8 +135,9 @@ impl Pool {
             .div_ceil(SINGLES_PER_FREE + 1)
     }
 
-    /// Takes units for the [current client](Client::current). `None` if its turn does not come within [`WAIT_MAX`]. A
-    /// request counts as at most a third of the pool, or it would have to wait until nobody else holds anything.
+    /// Takes `units` for the [current client](Client::current), and waits for them if necessary. Returns `None` after
+    /// [`WAIT_MAX`]. A request is charged at most a third of the pool, because a larger one would have to wait until
+    /// nobody else holds anything.
     pub async fn take(&self, units: usize) -> Option<Share> {
         let units = units.min(self.size() / 3).max(1);
         let key = (Client::current(), units.ilog2());
@@ -141,6 +150,7 @@ impl Pool {
         Box::pin(timeout(WAIT_MAX, self.wait(key, units))).await.ok()
     }
 
+    /// Joins the queue `key`. Once this request is the first in it, tries to take the units whenever some are returned.
     async fn wait(&self, key: QueueKey, units: usize) -> Share {
         let first = {
             let mut state = self.state();
@@ -160,6 +170,8 @@ impl Pool {
         }
     }
 
+    /// Takes `units` if they are free and the client stays within its share. The share depends on the size of the
+    /// request, and on how many units would stay free.
     fn try_take(&self, client: &Client, units: usize) -> Option<Share> {
         let mut state = self.state();
         let free = state.free.checked_sub(units)?;
@@ -185,7 +197,7 @@ impl Pool {
     }
 }
 
-/// A request in a queue. The last one removes the queue.
+/// A request's place in a queue. Dropping the last place of a queue removes the queue.
 struct Waiter<'a> {
     pool: &'a Pool,
     key: QueueKey,
@@ -211,11 +223,13 @@ pub struct Share {
 }
 
 impl Share {
+    /// The client that holds these units.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Holds the share until the body of a response was sent, because a client that does not read keeps it in memory.
+    /// Attaches this share to a response body, so that the units are returned only when the body has been sent or
+    /// dropped. A client that does not read its response keeps the body in memory, and so must keep paying for it.
     pub fn until_sent(self, body: impl Into<Bytes>) -> Bytes {
         struct Held {
             body: Bytes,

@@ -12,7 +12,8 @@ pub(super) fn check(request: &Request) -> Result<(), &'static str> {
     check_host(request.version(), request.headers())
 }
 
-/// hyper accepts all codings that end with `chunked`, but decodes only one. It checks `Content-Length` itself.
+/// Accepts a request without `Transfer-Encoding`, or with `chunked` alone. hyper would accept any list of codings that
+/// ends with `chunked`, but decode only that last one. hyper checks `Content-Length` itself.
 fn check_coding(headers: &HeaderMap) -> Result<(), &'static str> {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
     let is_plain = codings.next().is_none_or(|coding| coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked"));
@@ -22,7 +23,7 @@ fn check_coding(headers: &HeaderMap) -> Result<(), &'static str> {
     Err("unsupported Transfer-Encoding; use 'chunked' once, or Content-Length")
 }
 
-/// RFC 9112, 3.2.
+/// Rejects a `Host` header that is invalid or repeated, or that is missing in HTTP/1.1 (RFC 9112, section 3.2).
 fn check_host(version: Version, headers: &HeaderMap) -> Result<(), &'static str> {
     let mut hosts = headers.get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
@@ -33,7 +34,7 @@ fn check_host(version: Version, headers: &HeaderMap) -> Result<(), &'static str>
     }
 }
 
-/// Only checks the characters.
+/// Whether `host` has only characters that are allowed in a host name with a port. Its structure is not checked.
 fn is_host(host: &[u8]) -> bool {
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }

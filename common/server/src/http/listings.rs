@@ -1,4 +1,5 @@
-//! The headers of `POST /admin/stocks`, for the catalog and the frontends. [`bazaar_protocol::api::listings`] has the rest.
+//! The HTTP side of `POST /admin/stocks`, which lists, changes or removes a stock. The catalog and the frontends both
+//! offer this route. Its body and its execution are in [`bazaar_protocol::api::listings`].
 
 use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, header},
@@ -21,6 +22,8 @@ use crate::{ApiFailure, Json, JsonResponse, security::auth::Sender};
 /// The body of a request, or why it cannot be read.
 pub type Body = Result<Json<ListingBody, TRADE_BODY_BYTES_MAX>, ApiFailure>;
 
+/// Handles a request to list, change or remove a stock: checks its headers and body, sends the change to the leader,
+/// and responds with the result and the idempotency key. The caller must have checked the sender's permission.
 pub async fn change(
     leader: &impl Leader,
     sender: &Sender,
@@ -54,7 +57,7 @@ pub async fn change(
     Ok(response)
 }
 
-/// A key for a change that has none.
+/// Generates a unique idempotency key, for a change whose client has sent none.
 pub fn new_key() -> IdempotencyKey {
     IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }

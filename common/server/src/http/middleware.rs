@@ -41,16 +41,18 @@ use crate::{
 };
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
-/// The size of a connection's read buffer, and so of a header. hyper does not enforce it exactly.
+/// The limit for all headers of a request together. It is also the size of a connection's read buffer. hyper does not
+/// enforce that size exactly, so the middleware checks the headers again.
 pub(super) const HEADER_BYTES_MAX: usize = 16 * 1024;
-/// A client's request id that is longer is replaced.
+/// The longest request id that a client may choose. A longer one is replaced by a generated id.
 const REQUEST_ID_BYTES_MAX: usize = 128;
-/// Between processes, ids can be longer by the suffixes of [`RequestId::shared_with`].
+/// How much longer a request id may be on an internal listener, where [`RequestId::shared_with`] may have added
+/// suffixes to it.
 const SHARED_WITH_BYTES_MAX: usize = 64;
 
 /// What a listener for clients does in addition to the steps of all listeners.
 pub trait PublicPolicy: Send + Sync + 'static {
-    /// Replaces other spellings of a path with the one that the routes have.
+    /// Rewrites the path of a request to the spelling that the routes use, for example without a slash at the end.
     fn normalize(&self, _request: &mut Request) {}
 
     /// Returns who sent the request, or the error that it gets instead of reaching its handler.
@@ -69,14 +71,16 @@ pub struct HttpService {
     audience: Audience,
 }
 
+/// Who uses a listener. This decides which checks its requests pass.
 #[derive(Clone)]
 enum Audience {
     /// Processes of the cluster, and operators. Each route says whose certificate it requires.
     Internal,
     Public {
         policy: Arc<dyn PublicPolicy>,
-        /// The same routes, but each returns the error in the request's extensions. Rejected requests go here, so that
-        /// an unknown path is 404 and an unknown method 405, with or without a token.
+        /// A copy of the routes in which every handler is replaced by one that returns the error stored in the
+        /// request's extensions. Rejected requests are routed through this copy, so that an unknown path gets 404 and
+        /// an unknown method 405, with or without a token.
         rejecting: Router,
     },
 }
@@ -181,12 +185,15 @@ impl HttpService {
         matches!(self.audience, Audience::Public { .. })
     }
 
+    /// Returns the id in the header `X-Request-Id`, or a new id if that one is missing or invalid.
     fn request_id(&self, headers: &HeaderMap) -> RequestId {
         let bytes_max = REQUEST_ID_BYTES_MAX + if self.is_public() { 0 } else { SHARED_WITH_BYTES_MAX };
         let sent = headers.get(REQUEST_ID).and_then(|id| RequestId::from_sender(id.as_bytes(), bytes_max));
         sent.unwrap_or_else(RequestId::fresh)
     }
 
+    /// Starts the span of a request, if it is traced. Every listener continues the trace of its caller, but only a
+    /// public listener begins new traces.
     fn start_span(&self, request: &Request) -> Option<Span> {
         match TracePoint::read(request.headers()) {
             Some(parent) => Span::serve("request", &parent),
@@ -196,6 +203,8 @@ impl HttpService {
         }
     }
 
+    /// Rejects a request whose headers are too large or that comes from another website. On an internal listener, also
+    /// checks the limits of the monitor's certificate and the query parameters.
     fn check_head(&self, request: &Request, hosts: &AllowedHosts) -> Result<(), ApiError> {
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         if header_bytes > HEADER_BYTES_MAX {
@@ -210,7 +219,9 @@ impl HttpService {
         self.parameters.check(request)
     }
 
-    /// Returns the router for the request, and the client whose share of queues and memory it uses.
+    /// On a public listener, checks the token and the query parameters of a request. Returns the router that must
+    /// handle the request, and the client whose share of queues and memory it uses. A rejected request gets a router
+    /// that only returns the error.
     fn admit(&self, request: &mut Request) -> (Router, Client) {
         let Audience::Public { policy, rejecting } = &self.audience else {
             return (self.routes.clone(), Client::current());
@@ -225,7 +236,8 @@ impl HttpService {
     }
 }
 
-/// Tells the handler who sent the request. Returns the client: the token, or else the address of the connection.
+/// Stores the sender in the request, for its handler. Returns the client to which the request is charged: the name of
+/// its token, or without a token, the address of its connection.
 pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
     let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
     request.extensions_mut().insert(sender);
@@ -240,7 +252,8 @@ fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
         .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
 }
 
-/// Rejects a request before its body is read. A `POST` can be a trade, so its error has an outcome.
+/// Builds the response to a request that is rejected before its body is read. A `POST` can be a trade, so its error
+/// also says whether the trade may have happened in an earlier attempt.
 pub fn reject(error: ApiError, request: &Request) -> Response {
     let is_change = request.method() == Method::POST;
     ApiFailure(if is_change { error.undecided(may_have_client_key(request)) } else { error }).into_response()
@@ -257,6 +270,7 @@ pub fn may_have_client_key(request: &Request) -> bool {
     may_be_in_body || has_key_header(request.headers())
 }
 
+/// Adds the headers that tell proxies and browsers how to cache and buffer a response.
 fn set_proxy_headers(headers: &mut HeaderMap) {
     // The next trade can change any response, so caches may only store those that they can revalidate with an `ETag`.
     let cache_control = if headers.contains_key(header::ETAG) { "no-cache" } else { "no-store" };
@@ -268,6 +282,7 @@ fn set_proxy_headers(headers: &mut HeaderMap) {
     }
 }
 
+/// Records the request and its status in `span`, and ends the span.
 fn finish_span(mut span: Span, id: &RequestId, request: &RequestSummary<'_>, response: &Response) {
     span.set("http.request.method", request.method.to_owned());
     span.set("url.path", request.path.to_owned());

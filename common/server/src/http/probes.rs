@@ -15,11 +15,13 @@ const METRICS_MEDIA_TYPE: &str = "text/plain; version=0.0.4";
 
 type UpdateGauges = Arc<dyn Fn() + Send + Sync>;
 
+/// Returns the route `GET /livez`.
 pub fn liveness() -> OpenApiRouter {
     OpenApiRouter::default().routes(routes!(livez))
 }
 
-/// `update_gauges` is called before each response with metrics.
+/// Returns the routes `GET /livez` and `GET /metrics`. `update_gauges` is called before each response with metrics, and
+/// may block.
 pub fn liveness_and_metrics(update_gauges: impl Fn() + Send + Sync + 'static) -> OpenApiRouter {
     OpenApiRouter::<UpdateGauges>::default()
         .routes(routes!(metrics))

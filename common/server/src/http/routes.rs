@@ -9,10 +9,12 @@ use axum::{
 };
 use bazaar_protocol::ApiError;
 
-/// Paths with the query parameters that select a legacy form. Such a request can have any other parameters.
+/// Pairs of a path and the query parameter that selects its legacy form, as in `/stocks?stock_name=X`. A request in a
+/// legacy form is not checked for unknown parameters.
 const LEGACY_PARAMETERS: [(&str, &str); 2] = [("/stocks", "stock_name"), ("/orders", "order_no")];
 
-/// The result of `openapi::finish`, or a plain [`Router`], whose routes accept all parameters.
+/// The routes of a listener, with the query parameters that each one accepts. `openapi::finish` creates this value. It
+/// can also be made from a plain [`Router`], whose routes then accept all parameters.
 pub struct Routes {
     pub(crate) router: Router,
     pub(crate) parameters: QueryParameters,
@@ -29,6 +31,7 @@ impl From<Router> for Routes {
 pub(crate) struct QueryParameters(BTreeMap<String, BTreeMap<String, Vec<String>>>);
 
 impl QueryParameters {
+    /// Records the names of the query parameters that one route accepts.
     pub(crate) fn insert<'a>(&mut self, template: &str, method: &str, names: impl Iterator<Item = &'a str>) {
         self.0.entry(template.to_owned()).or_default().insert(method.to_uppercase(), names.map(Into::into).collect());
     }
@@ -39,6 +42,7 @@ impl QueryParameters {
         self.find_unknown(request).map_or(Ok(()), Err)
     }
 
+    /// Returns the error for the first query parameter that the route of the request does not accept, if there is one.
     fn find_unknown(&self, request: &Request) -> Option<ApiError> {
         request.uri().query()?;
         let path = request.uri().path();
@@ -55,7 +59,8 @@ impl QueryParameters {
     }
 }
 
-/// In a template, `{name}` stands for one segment, and `{*name}` for the rest of the path.
+/// Whether `path` matches the template of a route. In a template, `{name}` stands for one segment, and `{*name}` for
+/// the rest of the path.
 fn matches(template: &str, path: &str) -> bool {
     let segments = template.split('/').count();
     let mut sent = path.splitn(segments, '/');

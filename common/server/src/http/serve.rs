@@ -49,7 +49,8 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Connections that wait for a slot or receive the response [`OVERLOADED`]. More are closed without a response.
+/// How many connections beyond a listener's limit may wait for a free slot, or for the response [`OVERLOADED`]. Any
+/// further connection is closed without a response.
 const WAITING_MAX: usize = 256;
 /// How much to read from a client that still sends while its connection is closed.
 const UNREAD_BYTES_MAX: u64 = 1024 * 1024;
@@ -59,7 +60,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
 cache-control: no-store\r\nconnection: close\r\ncontent-length: 98\r\n\r\n\
 {\"error\":{\"code\":400,\"message\":\"this listener requires TLS; use https\",\"kind\":\"invalid_request\"}}\n";
-/// The response to connections beyond the limit. The request is not read, and may repeat a trade that has happened.
+/// The response to a connection that gets no slot. It reports an unknown outcome, because the request is never read and
+/// may be the retry of a trade that has happened.
 const OVERLOADED: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
 cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
 {\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"unknown\"}}\n";
@@ -103,8 +105,8 @@ pub async fn serve(
     accept_boxed(listener.into(), service.into(), limits, shutdown).await
 }
 
-/// An `async fn` is compiled in each crate that awaits it. Behind this box, hyper and the middleware are compiled once, and
-/// together, so that the compiler can inline the steps of a request.
+/// Runs [`accept`] behind a box. An `async fn` is compiled again in each crate that awaits it. With the box, hyper and
+/// the middleware are compiled only once, and together, so that the compiler can inline the steps of a request.
 #[inline(never)]
 fn accept_boxed(
     listener: Listener,
@@ -115,6 +117,8 @@ fn accept_boxed(
     Box::pin(accept(listener, service, limits, shutdown))
 }
 
+/// Accepts connections and serves each one in its own task. After `shutdown`, closes the port and waits a limited time
+/// for the open connections.
 async fn accept(
     listener: Listener,
     service: HttpService,
@@ -182,8 +186,9 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for S {}
 
-/// An extension of a response with status 101. It receives the connection after the response was sent. hyper's own
-/// upgrades would take the connection away from [`Server::serve`], which needs it after a malformed request.
+/// A handler attaches this to a response with status 101 to take over the connection. The channel receives the
+/// connection after the response was sent. We do not use hyper's own upgrades, because they would take the connection
+/// away from [`Server::serve`], which needs it after a malformed request.
 #[derive(Clone)]
 pub(crate) struct Upgrade(pub(crate) mpsc::Sender<Box<dyn Transport>>);
 
@@ -216,6 +221,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// Serves one connection until it closes, with TLS if there is an `acceptor`.
 async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, server: Server) {
     let _guard = ConnectionGuard::new();
     // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
@@ -228,8 +234,9 @@ async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, serv
     }
 }
 
-/// Closes the connection if the client's machine acknowledges nothing for so long. A response can fit into the socket's
-/// buffer, so no write would notice, and TCP retransmits for a quarter of an hour.
+/// Makes Linux close the connection if the client's machine acknowledges no data for `timeout`. Otherwise a vanished
+/// client would go unnoticed: a response that fits into the socket's buffer blocks no write, and TCP retransmits for a
+/// quarter of an hour.
 fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout)) {
@@ -239,6 +246,8 @@ fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
     let _ = (stream, timeout);
 }
 
+/// Performs the TLS handshake, and then serves the connection. A client that speaks plain HTTP is told to use TLS, and
+/// a refused certificate is logged.
 async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
     let handshake = acceptor.accept(stream, server.limits.handshake_timeout);
     // There is no request yet, so the shutdown need not wait for the handshake.
@@ -263,6 +272,8 @@ fn is_about_certificate(error: &io::Error) -> bool {
 }
 
 impl Server {
+    /// Serves the requests of this connection until it closes, stays idle for too long, or is upgraded to a link.
+    /// `peer` is the owner of the client's certificate.
     async fn serve(self, stream: impl Transport, peer: Option<Peer>) {
         let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
         // A separate task waits for the reasons to close, so that requests do not pay for them. hyper's own header timeout
@@ -284,6 +295,8 @@ impl Server {
         }
     }
 
+    /// Runs hyper on the connection. Once `must_close` completes, the connection ends after its current response. If a
+    /// handler wants to take over the connection, its wish is stored in `upgrade`.
     async fn serve_http(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -340,6 +353,7 @@ impl Server {
     }
 }
 
+/// Turns away a connection for which the listener has no slot.
 async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
     REFUSED_CONNECTIONS.counter().increment(1);
     // A client that expects TLS could not read the response.
@@ -348,6 +362,7 @@ async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
     }
 }
 
+/// Writes a fixed response without parsing the request, and closes the connection.
 async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {
     if let Ok(Ok(())) = tokio::time::timeout(CLOSE_TIMEOUT, stream.write_all(response)).await {
         drain_and_close(&mut stream).await;

@@ -17,9 +17,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The limit during a shutdown. Shorter than the time that the shutdown waits for connections.
+/// How long a write may wait for the peer during a shutdown. This is shorter than the time for which the shutdown waits
+/// for connections.
 const STALL_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
-/// How often an idle timeout looks for writes. It can be late by one such interval.
+/// How many times during one idle timeout a connection is checked for writes. The timeout can fire late by the interval
+/// between two checks.
 const CHECKS_PER_TIMEOUT: u32 = 16;
 
 /// A stream whose writes fail if the peer reads nothing for `stall_max`.

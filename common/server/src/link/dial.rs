@@ -12,17 +12,20 @@ use crate::{
     security::tls::{Connector, Identity},
 };
 
-/// The pause between two attempts doubles from this value. A killed process closes its connections a moment
-/// before its port, and a failover waits until that port has refused an attempt.
+/// The first pause between two attempts to connect; each further pause is twice as long. It is short because a failover
+/// waits until the old leader's port has refused an attempt, and a killed process closes that port a moment after its
+/// connections.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// A process that is back is found within this time.
+/// The longest usual pause between two attempts. A process that has restarted is found within this time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A rejection has cost both sides a TLS handshake, and lasts until an operator acts.
+/// The longest pause after the other side has rejected the handshake. Such an attempt costs both sides a TLS handshake,
+/// and will keep failing until an operator acts.
 const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Failures are logged when they have lasted this long. Shorter ones are normal while a process starts.
 const QUIET_FAILURES_MAX: Duration = Duration::from_secs(2);
 
-/// Connects to one process, again and again.
+/// Opens links to one other process. It remembers earlier attempts, so that a caller can retry in a loop without a
+/// pause of its own.
 pub struct Dialer {
     connector: Connector,
     from: Identity,
@@ -38,7 +41,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// `address` is `host:port`.
+    /// Creates a dialer with which the process `from` reaches the process `to` at `address` (`host:port`).
     pub fn new(connector: Connector, from: Identity, to: Identity, address: String) -> Self {
         Self {
             connector,
@@ -53,7 +56,8 @@ impl Dialer {
         }
     }
 
-    /// Makes one attempt, after a pause if the last one was just now. Logs the reason once if attempts keep failing.
+    /// Makes one attempt to open a link, after a pause if the previous attempt was recent. `cluster` is the cluster of
+    /// this process, if it knows that yet. If attempts keep failing, the reason is logged once.
     ///
     /// # Errors
     /// [`CallError::Refused`] only if the host is up and nothing listens on the port. [`CallError::Api`] if the other
@@ -87,6 +91,8 @@ impl Dialer {
         result
     }
 
+    /// Sleeps until the next attempt is allowed. If the last link was opened long enough ago, the pauses start again
+    /// from their minimum.
     async fn wait_for_turn(&mut self) {
         // A link that closes at once must not reset the pause, or the dialer would spin.
         if self.opened_at.is_some_and(|at| at.elapsed() >= PAUSE_MAX) {
@@ -97,7 +103,8 @@ impl Dialer {
         }
     }
 
-    /// The pause counts from the end of an attempt, so that one that fails slowly is followed by a pause too.
+    /// Sets the time of the next attempt, and doubles the pause after it. The pause counts from the end of an attempt,
+    /// so that an attempt that fails slowly is followed by a pause too.
     fn back_off(&mut self, error: Option<&CallError>) {
         let pause_max = if error.is_some_and(CallError::needs_operator) { REJECTED_PAUSE_MAX } else { PAUSE_MAX };
         let pause = self.pause.min(pause_max);
@@ -105,6 +112,7 @@ impl Dialer {
         self.pause = pause * 2;
     }
 
+    /// Connects, performs the handshake, and starts the link.
     async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
         let mut cut = Cut::between(self.from, self.to);
         timeout(CONNECT_TIMEOUT, cut.healed()).await.map_err(|_| CallError::Timeout)?;

@@ -1,4 +1,10 @@
-//! What a frontend or the catalog knows about the replicas: who leads, and in which cluster. Without I/O.
+//! What a frontend or the catalog knows about the replicas: which one leads, and to which cluster they belong.
+//!
+//! [`Directory`] does no I/O. [`super::replicas`] passes it each status report and each failed link, and the directory
+//! derives the leader from them, or the reason why there is none.
+//!
+//! A process joins one cluster and then ignores the replicas of any other. Otherwise replicas that were started on
+//! empty disks could take the place of the real ones, and sell again what is already sold.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,9 +21,11 @@ use crate::{client::CallError, security::tls::Identity};
 struct Replica {
     address: String,
     is_configured: bool,
-    /// According to the last leader. Until there is one, all configured replicas count.
+    /// Whether the replica is a voter, according to the last leader that has reported. Until a leader reports, all
+    /// configured replicas count as voters.
     is_voter: bool,
-    /// Its last report with its cluster, or why it has none. `None` until the first attempt has ended.
+    /// The replica's cluster and its last report, or the reason why its link has failed. `None` until the first attempt
+    /// to connect has ended.
     health: Option<Result<(Arc<str>, StatusReport), CallError>>,
 }
 
@@ -25,12 +33,14 @@ struct Replica {
 #[derive(Debug, Clone)]
 pub struct Directory {
     replicas: BTreeMap<ReplicaId, Replica>,
-    /// Invariant: once set, it never changes, and all reports are from this cluster.
+    /// The cluster that this process has joined. Once set, it never changes, and all stored reports are from this
+    /// cluster.
     cluster: Option<Arc<str>>,
 }
 
 impl Directory {
-    /// Without a `cluster`, the process joins that of the first replica that confirms that it leads.
+    /// Creates a directory of the configured replicas. If `cluster` is `None`, the process joins the cluster of the
+    /// first replica that reports itself as a ready leader.
     pub fn new(configured: impl IntoIterator<Item = ServiceAddress>, cluster: Option<Arc<str>>) -> Self {
         let replicas = configured.into_iter().map(|ServiceAddress { id, service }| {
             (id, Replica { address: service, is_configured: true, is_voter: true, health: None })
@@ -38,6 +48,7 @@ impl Directory {
         Self { replicas: replicas.collect(), cluster }
     }
 
+    /// The cluster that this process has joined, if any.
     pub fn cluster(&self) -> Option<&Arc<str>> {
         self.cluster.as_ref()
     }
@@ -47,6 +58,7 @@ impl Directory {
         self.replicas.iter().rev().map(|(id, replica)| (*id, replica.address.as_str()))
     }
 
+    /// The service address of a replica, as `host:port`.
     pub fn address(&self, id: ReplicaId) -> Option<&str> {
         Some(&self.replicas.get(&id)?.address)
     }
@@ -64,13 +76,14 @@ impl Directory {
         self.follow_members(id);
     }
 
-    /// Records that the link to a replica has failed or is silent. Its last report ends with that.
+    /// Records that the link to a replica has failed or is silent, and forgets the replica's last report.
     pub fn failed(&mut self, id: ReplicaId, error: CallError) {
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.health = Some(Err(error));
         }
     }
 
+    /// Replaces each report from a replica of another cluster with the error `wrong_cluster`.
     fn forget_other_clusters(&mut self) {
         let Some(own) = &self.cluster else { return };
         for (id, replica) in &mut self.replicas {
@@ -82,7 +95,8 @@ impl Directory {
         }
     }
 
-    /// The members may have changed since the configuration was written.
+    /// Updates the list of replicas from the last report of `reporter`, because the members may have changed since the
+    /// configuration was written. Only the leader's report can remove a replica or change an address.
     fn follow_members(&mut self, reporter: ReplicaId) {
         let Some(report) = self.report(reporter).cloned() else { return };
         let new = |voter: &ServiceAddress| Replica {
@@ -114,7 +128,8 @@ impl Directory {
         Some(report)
     }
 
-    /// Goes through the replicas from the highest id down, and returns the one that confirms that it leads.
+    /// Returns the replica that reports itself as a ready leader, with its report. If several do, the highest term
+    /// wins, and among equal terms the highest id.
     pub fn leader(&self) -> Option<(ReplicaId, &StatusReport)> {
         let mut found: Option<(ReplicaId, &StatusReport)> = None;
         for (id, _) in self.addresses() {
@@ -127,7 +142,8 @@ impl Directory {
         found
     }
 
-    /// A follower and its leader, if this process reaches only the follower.
+    /// Detects that this process cannot reach the leader although a follower can. Returns the ids of that follower and
+    /// of the leader, in this order.
     pub fn unreachable_leader(&self) -> Option<(ReplicaId, ReplicaId)> {
         if self.leader().is_some() {
             return None;
@@ -138,10 +154,11 @@ impl Directory {
         })
     }
 
-    /// The cluster to which this process should move: most voters belong to it, and it was restored since.
+    /// Returns the cluster that has replaced the one of this process, if there is one. Most voters must belong to it,
+    /// it must have been restored later than ours, and ours must have no leader.
     ///
-    /// Only an operator restores. Any other cluster can be an accident, such as empty disks or a forgotten directory, and
-    /// would sell again what is sold.
+    /// Only an operator can restore a cluster. Any other new cluster may be an accident, such as empty disks or a
+    /// forgotten directory, and would sell again what is already sold.
     pub fn successor(&self) -> Option<&str> {
         let own = self.cluster.as_deref()?;
         // The old leader needs a moment to notice that its quorum is gone. A process that restarted before would join it again.
@@ -168,7 +185,8 @@ impl Directory {
         self.failures().filter_map(|(_, error)| if let CallError::Api(error) = error { Some(error) } else { None })
     }
 
-    /// Why this process will not find a leader until an operator acts, if that is so.
+    /// Returns a message for the operator if waiting will not bring a leader: the replicas have no data, belong to
+    /// another cluster, or reject this process.
     pub fn lasting_problem(&self) -> Option<String> {
         if self.leader().is_some() || self.successor().is_some() {
             return None;
@@ -192,12 +210,15 @@ impl Directory {
         }
     }
 
+    /// Lists the voters without a link and the reasons, in parentheses, for the end of an error message. Empty if there
+    /// are none.
     fn failure_details(&self) -> String {
         let failures: Vec<String> = self.failures().map(|(id, error)| format!("replica {id}: {error}")).collect();
         if failures.is_empty() { String::new() } else { format!(" ({})", failures.join(", ")) }
     }
 
-    /// Why there is no [`Self::leader`]: `no_quorum` or `no_leader`.
+    /// Builds the error that clients get while there is no [`Self::leader`]. Its kind is `no_quorum` if too few
+    /// replicas are reachable, and `no_leader` if the cause is another or needs an operator.
     pub fn why_no_leader(&self) -> ApiError {
         if let Some(problem) = self.lasting_problem() {
             return ApiError::new(ErrorKind::NoLeader, problem);
@@ -216,6 +237,7 @@ impl Directory {
     }
 }
 
+/// Whether a replica reports that it is the leader and is ready for requests.
 fn leads(report: &StatusReport) -> bool {
     report.role == Role::Leader && report.ready
 }

@@ -35,7 +35,8 @@ const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
-/// What the dialer of a link says.
+/// The introduction with which a process opens a link: who it is, whom it wants to reach, and in which cluster. `P` is
+/// the protocol that the link will carry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Hello<P> {
     pub from: Identity,
@@ -86,8 +87,9 @@ impl<P: Protocol> Hello<P> {
         Ok(hello)
     }
 
-    /// Accepts the link. It works once the handler has returned the response. It does not count as a connection of the
-    /// listener, so the caller must limit the number of links.
+    /// Accepts the link, and returns it with the response that the HTTP handler must send. Messages begin to flow once
+    /// that response is sent. A link does not count against the listener's limit of connections, so the caller must
+    /// limit the number of links.
     ///
     /// # Panics
     /// If `cluster` is not valid in a header.
@@ -103,7 +105,7 @@ impl<P: Protocol> Hello<P> {
         (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None, cut))
     }
 
-    /// The HTTP request to `host`.
+    /// Builds the upgrade request that carries this hello to `host`.
     pub(super) fn request(&self, host: &str) -> Request<Bytes> {
         Request::get(P::PATH)
             .header(header::HOST, host)
@@ -116,11 +118,13 @@ impl<P: Protocol> Hello<P> {
     }
 }
 
+/// Builds the error that `process` belongs to the cluster `found`, while the cluster `wanted` was expected.
 pub(super) fn wrong_cluster(process: Identity, found: &str, wanted: &str) -> ApiError {
     let message = format!("{process} belongs to cluster {found}, not to {wanted}");
     ApiError { cluster_id: Some(found.into()), ..ApiError::new(ErrorKind::WrongCluster, message) }
 }
 
+/// Returns a header value that fills a network packet, so that a handshake fails on a network that loses large packets.
 fn padding() -> String {
     "-".repeat(PADDING_BYTES)
 }

@@ -47,18 +47,19 @@ pub fn is_isolated() -> bool {
     IS_ISOLATED.get().is_some_and(|state| *state.borrow())
 }
 
-/// Notifies when a cut begins or ends; `None` if this process cannot be isolated.
+/// Returns a receiver that tells when this process is cut off and reconnected. `None` unless [`enable`] was called.
 pub fn watch() -> Option<watch::Receiver<bool>> {
     IS_ISOLATED.get().map(watch::Sender::subscribe)
 }
 
-/// The cut as it concerns one link.
+/// Tells one link whether it must stand still because this replica is isolated.
 pub(super) struct Cut(Option<watch::Receiver<bool>>);
 
 impl Cut {
-    /// A link that no cut concerns.
+    /// The value for a link that keeps working while this process is isolated.
     pub(super) const NEVER: Self = Self(None);
 
+    /// Returns the cut for a link between two processes. Isolation affects only links between two replicas.
     pub(super) fn between(from: Identity, to: Identity) -> Self {
         match (from, to) {
             (Identity::Replica(_), Identity::Replica(_)) => Self(watch()),
@@ -66,7 +67,7 @@ impl Cut {
         }
     }
 
-    /// Waits until there is no cut.
+    /// Waits until this link is not cut. Returns at once if it is not cut now.
     pub(super) async fn healed(&mut self) {
         if let Some(state) = &mut self.0 {
             // It cannot fail: the sender is a static.

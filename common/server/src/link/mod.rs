@@ -98,19 +98,19 @@ use crate::{
 
 /// The largest frame on any link.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The MTU of Ethernet.
+/// The size of the padding in handshakes and in some pings. It is the MTU of Ethernet, so the padding fills a packet.
 const PADDING_BYTES: usize = 1_500;
 const PINGS_PER_PADDING: u32 = 10;
-/// Frames that wait in each direction.
+/// How many frames may wait in each direction of a link. If a message finds the outgoing queue full, the link closes.
 const QUEUED_FRAMES_MAX: usize = 1_024;
 const LENGTH_BYTES: usize = 4;
 const READ_BYTES: usize = 16 * 1024;
 const REQUEST_ID_BYTES_MAX: usize = 256;
 
-/// What a link sends after the length.
+/// One unit of data on a link. On the wire, each frame follows its length in four bytes.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Frame<M> {
-    /// `sent_at` is the age of the link at the sender.
+    /// Asks the other side for a `Pong` with the same `sent_at`, which is the time since the sender opened the link.
     Ping {
         sent_at: Duration,
         padding: Bytes,
@@ -119,11 +119,12 @@ pub enum Frame<M> {
         sent_at: Duration,
     },
     Message(M, Cause),
-    /// The number in the call's [`ReplyTo`], and a record.
+    /// The reply to a call: the number from the call's [`ReplyTo`], and the encoded result.
     Reply(u64, Bytes),
 }
 
-/// The request for which a message was sent, if any: what the headers `X-Request-Id` and `traceparent` say in HTTP.
+/// The id and the trace of the client request that has caused a message, if there is one. In HTTP, the headers
+/// `X-Request-Id` and `traceparent` carry the same information.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cause {
     request: Option<String>,
@@ -138,7 +139,7 @@ impl Cause {
         }
     }
 
-    /// Runs `work` in the context of that request.
+    /// Runs `work` with the id and the trace of the request that has caused the message.
     // Not an `async fn`, whose future would hold three copies of `work`.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
@@ -163,6 +164,7 @@ pub struct LinkSender<Out> {
     messages: PhantomData<fn(Out)>,
 }
 
+/// The state that a link's senders share with the tasks that read, write and ping.
 struct LinkCore {
     /// The cluster of the process that has accepted the link.
     cluster: Arc<str>,
@@ -231,6 +233,7 @@ impl<Out, In> Link<Out, In> {
         self.incoming.recv().await
     }
 
+    /// Returns a handle with which other tasks can send over this link.
     pub fn sender(&self) -> LinkSender<Out> {
         self.sender.clone()
     }
@@ -251,17 +254,20 @@ impl<Out, In> Drop for Link<Out, In> {
 }
 
 impl<Out: Serialize> LinkSender<Out> {
-    /// Sends a message for the request `context`. Either it arrives, in order, or the link closes.
+    /// Queues a message without waiting. Either the message arrives, in order, or the link closes. `context` is the
+    /// client request that has caused the message, for logs and traces.
     pub fn send(&self, message: &Out, context: Option<&RequestContext>) {
         self.shared.send(&Frame::Message(message, Cause::of(context)));
     }
 
-    /// Sends a periodic message, unless many others are waiting, for example behind a long transfer.
+    /// Sends a message that may be left out, such as a periodic one. It is dropped if the outgoing queue is at least
+    /// half full, for example behind a long transfer.
     pub fn offer(&self, message: &Out) {
         self.shared.offer(&Frame::Message(message, Cause::default()));
     }
 
-    /// Sends the message that `make` returns, at once. The result waits for the reply.
+    /// Makes a call. `make` builds the message around the [`ReplyTo`] that it is given. The message is queued at once,
+    /// and the returned future waits for the reply.
     ///
     /// # Errors
     /// [`CallError::Broken`] if the link closes first. The other side may have executed the call.
@@ -311,16 +317,17 @@ impl<Out> LinkSender<Out> {
         self.shared.pulse.lock().is_unstable(Instant::now())
     }
 
-    /// When a part of a frame last arrived whose rest was still under way.
+    /// The last time at which a frame had arrived only in part. A recent time means that a large message is on its way.
     pub fn partly_received_at(&self) -> Option<Instant> {
         self.shared.pulse.lock().partly_received_at
     }
 
+    /// Whether the link has not closed yet. An open link can still be silent.
     pub fn is_open(&self) -> bool {
         !self.shared.closed.is_cancelled()
     }
 
-    /// Whether both belong to the same link.
+    /// Whether `self` and `other` send over the same link.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
@@ -330,6 +337,7 @@ impl<Out> LinkSender<Out> {
         self.shared.close();
     }
 
+    /// Waits until the link has closed.
     pub async fn closed(&self) {
         self.shared.closed.cancelled().await;
     }
@@ -348,6 +356,7 @@ impl<Out> std::fmt::Debug for LinkSender<Out> {
 }
 
 impl LinkCore {
+    /// Queues a frame, or closes the link if the queue is full.
     fn send(&self, frame: &Frame<impl Serialize>) {
         // Nothing may follow a frame that was dropped, or the receiver would see a gap.
         if self.closed.is_cancelled() {
@@ -359,13 +368,15 @@ impl LinkCore {
         }
     }
 
+    /// Queues a frame only if more than half of the queue is free.
     fn offer(&self, frame: &Frame<impl Serialize>) {
         if self.outgoing.capacity() > QUEUED_FRAMES_MAX / 2 {
             self.send(frame);
         }
     }
 
-    /// Returns the number of the new call. If the link is closed, sending the call drops `reply` again.
+    /// Records a call that waits for its reply, and returns the number of the call. If the link is already closed, the
+    /// attempt to send the call drops `reply`, so the caller does not wait forever.
     fn register(&self, reply: oneshot::Sender<Bytes>) -> u64 {
         let mut calls = self.calls.lock();
         calls.last += 1;
@@ -395,6 +406,7 @@ impl LinkCore {
         }
     }
 
+    /// Reads frames until the connection ends, and passes the messages among them to `received`.
     async fn read<In: DeserializeOwned>(
         &self,
         mut reader: impl AsyncRead + Unpin,
@@ -426,7 +438,7 @@ impl LinkCore {
         }
     }
 
-    /// Returns the message, if the frame is not for the link itself.
+    /// Handles a ping, a pong or a reply, and returns `None` for it. An ordinary message is returned for the receiver.
     fn handle<In>(&self, frame: Frame<In>) -> Option<(In, Cause)> {
         match frame {
             Frame::Message(message, cause) => return Some((message, cause)),
@@ -476,6 +488,7 @@ pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Option<
     Ok(Some(buffer.split_to(length)))
 }
 
+/// Writes each queued frame after its length. Flushes only when the queue is empty, so that frames share packets.
 async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(READ_BYTES, writer);
     while let Some(frame) = frames.recv().await {

@@ -6,8 +6,8 @@ use std::{
 };
 
 pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
-/// A link is silent if no byte has arrived during this many pings. TCP repairs a single loss sooner. Counting pings
-/// instead of time does not blame the other side for a pause of this process.
+/// A link is silent if no byte has arrived while this many pings were sent. TCP repairs a single lost packet sooner. We
+/// count pings instead of time, so that a pause of this process is not blamed on the other side.
 const SILENT_PINGS: u32 = 4;
 /// A link that falls silent twice within this time is unstable.
 const UNSTABLE_WINDOW: Duration = Duration::from_secs(15);
@@ -16,6 +16,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The round trip is the shortest of this many recent samples, so that a busy moment does not look like distance.
 const ROUND_TRIP_SAMPLES: usize = 6;
 
+/// The signs of life on one link: when bytes last arrived, and how long the recent pings took.
 #[derive(Debug)]
 pub(super) struct Pulse {
     heard_at: Instant,
@@ -37,11 +38,13 @@ impl Pulse {
         }
     }
 
+    /// Records that bytes have arrived.
     pub(super) fn heard(&mut self, now: Instant) {
         self.heard_at = now;
         self.pings_since_heard = 0;
     }
 
+    /// Records that a ping is being sent, and notes the time if the link falls silent with it.
     pub(super) fn pinged(&mut self, now: Instant) {
         self.pings_since_heard += 1;
         if self.pings_since_heard == SILENT_PINGS {
@@ -49,6 +52,7 @@ impl Pulse {
         }
     }
 
+    /// Records the round trip of a ping that has just returned, and forgets old samples.
     pub(super) fn measured(&mut self, round_trip: Duration) {
         // A congested link delivers few pongs. Counting them would keep the round trip of better times for many seconds.
         let now = self.heard_at;
@@ -57,6 +61,7 @@ impl Pulse {
         self.round_trips.truncate(ROUND_TRIP_SAMPLES);
     }
 
+    /// The shortest of the recent round trips, or `None` before the first ping has returned.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.round_trips.iter().map(|(_, round_trip)| *round_trip).min()
     }
@@ -65,10 +70,12 @@ impl Pulse {
         self.pings_since_heard >= SILENT_PINGS
     }
 
+    /// Whether the link has fallen silent twice within [`UNSTABLE_WINDOW`].
     pub(super) fn is_unstable(&self, now: Instant) -> bool {
         self.fell_silent[1].is_some_and(|at| now - at < UNSTABLE_WINDOW)
     }
 
+    /// Whether nothing has arrived for so long that the link must close.
     pub(super) fn is_dead(&self, now: Instant) -> bool {
         now - self.heard_at > SILENCE_MAX
     }

@@ -19,22 +19,26 @@ use crate::{
     security::tls::{Connector, Identity},
 };
 
-/// Short, because a silent replica delays the shutdown by this time.
+/// How long a stopping frontend waits for the replicas to close their links. It is short, because a silent replica
+/// delays the shutdown by this time.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The replicas as one process sees them.
+/// The links of a frontend or the catalog to all replicas, and the [`Directory`] that their reports keep up to date.
 pub struct Replicas {
     own: Identity,
     connector: Connector,
     check_every: Duration,
     directory: watch::Sender<Directory>,
     links: Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>,
-    /// The public listener of a frontend, until it leaves.
+    /// The address of a frontend's public listener, which it announces to the replicas. `None` in the catalog, and in a
+    /// frontend that is stopping.
     public: Mutex<Option<SocketAddr>>,
 }
 
 impl Replicas {
-    /// `cluster` is the one that the process belongs to, if it knows that already. A frontend names its `public` listener.
+    /// Prepares the links to the configured replicas; [`Self::run`] opens them. `cluster` is the cluster of this
+    /// process, if it knows that already. A frontend passes the address of its `public` listener, and the catalog
+    /// passes `None`.
     pub fn new(
         config: &ClusterConfig,
         connector: Connector,
@@ -55,11 +59,12 @@ impl Replicas {
         })
     }
 
-    /// Do not hold the result across an await.
+    /// Returns what is known about the replicas now. The result holds a lock, so do not keep it across an await.
     pub fn directory(&self) -> watch::Ref<'_, Directory> {
         self.directory.borrow()
     }
 
+    /// Returns a receiver that is notified of every update of the directory.
     pub fn watch(&self) -> watch::Receiver<Directory> {
         self.directory.subscribe()
     }
@@ -76,7 +81,7 @@ impl Replicas {
         self.cluster().expect("it has just been set")
     }
 
-    /// The link for operations, if it is open.
+    /// Returns the link that carries operations to the replica `id`, if it is open.
     pub fn link(&self, id: ReplicaId) -> Option<LinkSender<ToReplica>> {
         self.links.lock().get(&id).filter(|link| link.is_open()).cloned()
     }
@@ -86,7 +91,8 @@ impl Replicas {
         self.links.lock().values().filter_map(LinkSender::round_trip).max().unwrap_or_default()
     }
 
-    /// Runs until the cluster is replaced. The process must then start again.
+    /// Keeps the links open and checks the health of the replicas. Returns only if a restored cluster has replaced the
+    /// one of this process, which must then start again.
     pub async fn run(self: &Arc<Self>) -> Replaced {
         let mut directory = self.watch();
         tokio::select! {
@@ -98,7 +104,9 @@ impl Replicas {
         }
     }
 
-    /// Runs one task for each replica, for as long as it is listed at its address.
+    /// Runs one task for each replica in the directory, which `start` creates from the replica's id and a dialer for
+    /// it. A task is aborted when its replica is removed, and replaced when the replica's address changes. Never
+    /// returns.
     pub async fn for_each<F>(&self, start: impl Fn(ReplicaId, Dialer) -> F) -> Infallible
     where
         F: Future<Output = Infallible> + Send + 'static,
@@ -130,6 +138,7 @@ impl Replicas {
         }
     }
 
+    /// Keeps a link to one replica open, and records its reports and failures in the directory.
     async fn stay_connected(self: Arc<Self>, id: ReplicaId, mut dialer: Dialer) -> Infallible {
         loop {
             let error = match dialer.dial(ClientHello { wants_status: true }, self.cluster().as_deref()).await {
@@ -187,11 +196,15 @@ impl Replicas {
         }
     }
 
+    /// Builds the message that asks a replica for its status. It also carries the warnings of this process and, for a
+    /// frontend, its public address.
     fn health_check(&self) -> ToReplica {
         ToReplica::CheckHealth { frontend: self.public(), warnings: crate::telemetry::warnings::all() }
     }
 
-    /// The address of a frontend's public listener, as far as possible one that tells it from those on other hosts.
+    /// The address under which a frontend announces its public listener. Where the listener is bound to `0.0.0.0` or to
+    /// loopback, the address of this host is used once it is known, so that frontends on different hosts can be told
+    /// apart.
     pub fn public(&self) -> Option<SocketAddr> {
         *self.public.lock()
     }
@@ -206,6 +219,7 @@ impl Replicas {
         }
     }
 
+    /// Changes the directory, notifies its watchers, and logs if the leader was found or lost.
     fn update(&self, change: impl FnOnce(&mut Directory)) {
         self.directory.send_modify(|directory| {
             let before = directory.leader().map(|(id, _)| id);

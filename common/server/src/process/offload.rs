@@ -5,7 +5,7 @@ use std::{future, panic::resume_unwind};
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
-/// Each concurrent task needs a core, and memory for a copy of its data.
+/// How many offloaded tasks run at the same time. Each one needs a core, and memory for a copy of its data.
 const OFFLOADED_MAX: usize = 2;
 
 static SLOTS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);

@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 
-/// The system may allow less. Some systems reject higher values.
+/// The limit of open files that a process asks for. The system may grant less, and some systems reject higher values.
 const WANTED: u64 = 1 << 20;
-/// Open files of a process other than connections.
+/// How many open files a process needs in addition to its connections.
 const OTHERS: u64 = 64;
 
-/// Raises the limit as far as the system allows, because the default is often only 1,024. Fails if it stays too low for
-/// so many connections.
+/// Raises the limit of open files as far as the system allows, because the default is often only 1,024. Fails if the
+/// limit is then still too low for `connections` connections.
 pub fn raise_limit(connections: u64) -> Result<()> {
     if let Err(error) = rlimit::increase_nofile_limit(WANTED) {
         tracing::warn!(%error, "cannot raise the limit of open files");
@@ -23,8 +23,9 @@ pub fn raise_limit(connections: u64) -> Result<()> {
     Ok(())
 }
 
-/// A share of the limit. Every component that can open many files has a share, so that they cannot exceed the limit
-/// together: a database would then fail, and processes could not connect to each other.
+/// Returns `part` percent of the limit of open files. Every component that can open many files keeps to such a share,
+/// so that together they stay below the limit. Otherwise a database could fail, or processes could not connect to each
+/// other.
 pub fn percent(part: u64) -> usize {
     let files = u128::from(limit()) * u128::from(part) / 100;
     usize::try_from(files).unwrap_or(usize::MAX)

@@ -17,14 +17,16 @@ use crate::process::start::print_error;
 
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
-/// Returns whether the line was written. Endless output must stop if not.
+/// Writes one line to standard output, and returns whether that has worked. A command that prints without end must stop
+/// when it gets `false`.
 pub fn print_line(text: impl Display) -> bool {
     let mut stdout = io::stdout().lock();
     let written = writeln!(stdout, "{text}").and_then(|()| stdout.flush());
     written.map_err(note).is_ok()
 }
 
-/// Replaces a successful exit code if results could not be written.
+/// Returns the exit code for the end of the program. If standard output could not be written, prints that error and
+/// turns a successful `code` into a failure.
 pub fn finish(code: ExitCode) -> ExitCode {
     if report_failure() && code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code }
 }
@@ -43,17 +45,19 @@ pub fn refuse(error: &clap::Error) -> ! {
     std::process::exit(if !error.use_stderr() && report_failure() { 1 } else { error.exit_code() })
 }
 
+/// Remembers the first error of standard output for [`finish`]. A closed pipe is ignored.
 fn note(error: io::Error) {
     if error.kind() != ErrorKind::BrokenPipe {
         let _ = FAILURE.set(error);
     }
 }
 
-/// Why results could not be written, if so.
+/// Returns the first error that occurred while writing to standard output, unless it was a closed pipe.
 pub fn failure() -> Option<anyhow::Error> {
     FAILURE.get().map(|error| anyhow!("cannot write to standard output: {error}"))
 }
 
+/// Prints the remembered error of standard output, and returns whether there was one.
 fn report_failure() -> bool {
     failure().inspect(print_error).is_some()
 }

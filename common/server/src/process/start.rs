@@ -41,10 +41,12 @@ use crate::{
 const CONNECTIONS_MIN: u64 = 128;
 /// How long a process waits at its end for blocking work, such as name lookups.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
-/// Short, because the duration of an upkeep grows with the number of samples since the last one.
+/// How often the samples of histograms are aggregated. The interval is short, because the work grows with the number of
+/// samples that have piled up.
 const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// A process belongs to one cluster for as long as it runs. With this error, [`main_with`] starts the program again.
+/// The error with which a server ends when a restored cluster has replaced its own. A running process never changes its
+/// cluster, so [`main_with`] reacts by starting the program again.
 #[derive(Debug, thiserror::Error)]
 #[error("most replicas now belong to the restored cluster {successor}")]
 pub struct Replaced {
@@ -88,6 +90,8 @@ pub enum LogFormat {
 }
 
 impl CommonArgs {
+    /// Reads the configuration file, and applies the flags for TLS and tokens to it. Fails if tokens are on without
+    /// TLS.
     pub fn load_config(&self) -> Result<ClusterConfig> {
         let mut config = read_cluster_config(&self.config)?;
         self.security.apply(&mut config, |file| self.beside_config(file))?;
@@ -95,11 +99,12 @@ impl CommonArgs {
         Ok(config)
     }
 
-    /// Paths in the configuration are relative to the folder of the configuration file.
+    /// Resolves a path from the configuration file. Relative paths start at the folder of that file.
     pub fn beside_config(&self, path: &str) -> PathBuf {
         self.config.parent().unwrap_or(Path::new(".")).join(path)
     }
 
+    /// Sets up logging with the chosen filter and format, and starts the thread that writes the lines.
     fn start_logs(&self) -> Result<()> {
         let filter = EnvFilter::try_new(&self.log).with_context(|| format!("invalid log filter '{}'", self.log))?;
         let logs = tracing_subscriber::fmt()
@@ -120,11 +125,13 @@ impl CommonArgs {
     }
 }
 
+/// Reads and parses the cluster's configuration file. Errors name the file.
 pub fn read_cluster_config(path: &Path) -> Result<ClusterConfig> {
     let text = read_config_file(path).map_err(|error| anyhow!("{error:#}; choose another file with --config"))?;
     ClusterConfig::parse(&text).with_context(|| path.display().to_string())
 }
 
+/// Reads a text file. An error names the file.
 pub fn read_config_file(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
@@ -169,8 +176,11 @@ pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) 
     }
 }
 
-/// Runs a process whose tasks share this many threads (ADR 0009). SIGTERM and SIGINT cancel the token that `run` receives. An
-/// error is printed on one line, and the exit code is 1.
+/// Runs a server from start to exit: sets up logs, traces and a runtime with `threads` threads (ADR 0009), and calls
+/// `run`. SIGTERM and SIGINT cancel the token that `run` receives.
+///
+/// If `run` fails, its error is printed on one line and the exit code is 1. After the error [`Replaced`], the program
+/// starts again instead.
 pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> !
 where
     F: FnOnce(CancellationToken) -> Fut,
@@ -214,7 +224,7 @@ where
     end_process(if exit_code(result) == ExitCode::SUCCESS { 0 } else { 1 })
 }
 
-/// Prints the error, if there is one.
+/// Converts the result of a program to its exit code, and prints the error if there is one.
 pub fn exit_code(result: Result<()>) -> ExitCode {
     output::finish(match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -270,6 +280,7 @@ pub fn print_error(error: &anyhow::Error) {
     }
 }
 
+/// Installs the handlers with which SIGTERM and SIGINT cancel `shutdown`.
 fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot install the handler for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the handler for SIGINT")?;

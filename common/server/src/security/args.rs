@@ -34,13 +34,14 @@ pub struct SecurityArgs {
 }
 
 impl SecurityArgs {
-    /// Reads the environment variables only, for programs with other flags.
+    /// Reads these settings from the environment variables alone, for programs that do not offer the flags.
     pub fn from_environment() -> Result<Self> {
         let command = Self::augment_args(Command::new("environment"));
         Ok(Self::from_arg_matches(&command.try_get_matches_from(["environment"])?)?)
     }
 
-    /// Overrides settings of the configuration and resolves its relative paths.
+    /// Overrides the settings in `config` with these arguments. Before that, resolves the paths of the TLS and token
+    /// files in `config` with `beside_config`.
     pub fn apply(&self, config: &mut ClusterConfig, beside_config: impl Fn(&str) -> PathBuf) -> Result<()> {
         let resolve = |file: &mut String| *file = beside_config(file).to_string_lossy().into_owned();
         config.tls.iter_mut().flat_map(TlsConfig::files_mut).for_each(resolve);
@@ -54,6 +55,8 @@ impl SecurityArgs {
         Ok(())
     }
 
+    /// Merges the TLS arguments with the settings of the configuration file; the arguments win. Fails if only some of
+    /// authority, certificate and key are set.
     fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
         let (authority, certificate, key, public) = match in_file {
             Some(tls) => {

@@ -10,7 +10,8 @@ use crate::{
     telemetry::log_limit::RateLimit,
 };
 
-/// Anybody can cause a refusal, so together they must not fill a disk: these limits allow about 20 MB a day.
+/// How many refusals are logged in one interval. Anybody can cause a refusal, so these lines must not be able to fill a
+/// disk. The limits here allow about 20 MB a day.
 const REFUSALS_PER_INTERVAL_MAX: u64 = 5;
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 const QUOTED_CHARS_MAX: usize = 160;
@@ -32,7 +33,7 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// `None` for a request to a public listener.
+    /// Reads the requester from the extensions of a request. Returns `None` on a public listener.
     pub(crate) fn of(extensions: &Extensions) -> Option<Self> {
         Some(Self { remote: *extensions.get()?, token: extensions.get::<Sender>().and_then(Sender::scope).cloned() })
     }
@@ -49,7 +50,8 @@ impl Requester {
     }
 }
 
-/// Logs a refusal, unless there have just been many. The next line then has the number of those that are missing.
+/// Logs that access was refused to `remote`. During a flood of refusals most lines are left out, and the next line that
+/// is written says how many.
 pub(crate) fn log_refusal(remote: Remote, what: impl fmt::Display, reason: &str) {
     static LINES: RateLimit = RateLimit::new(REFUSALS_PER_INTERVAL_MAX, REFUSAL_INTERVAL);
     let Some(not_logged) = LINES.allows() else { return };

@@ -16,7 +16,7 @@ use axum::{
 };
 use bazaar_protocol::config::ClusterConfig;
 
-/// The names of a cluster, as its configuration has them.
+/// The host names under which the configuration says that the processes of a cluster are reached.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterNames {
     hosts: Arc<[String]>,
@@ -24,6 +24,7 @@ pub struct ClusterNames {
 }
 
 impl ClusterNames {
+    /// Collects the hosts of the replicas and the catalog, and the public name of the frontends.
     pub fn of(config: &ClusterConfig) -> Self {
         let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
         let hosts = replicas.chain([&config.catalog.service]).map(|address| address.host().to_owned());
@@ -31,7 +32,8 @@ impl ClusterNames {
         Self { has_public_name: public_name.is_some(), hosts: hosts.chain(public_name).collect() }
     }
 
-    /// What a listener without TLS accepts. If other machines can reach it, only the operator knows its names.
+    /// Returns the values of `Host` that a listener without TLS at `address` accepts. If other machines can reach the
+    /// listener and no public name is configured, we cannot know its names, so it accepts all.
     pub(crate) fn allowed_at(&self, address: IpAddr) -> AllowedHosts {
         if address.is_loopback() || self.has_public_name {
             AllowedHosts::LocalOr(Arc::clone(&self.hosts))
@@ -45,7 +47,7 @@ impl ClusterNames {
 #[derive(Debug, Clone)]
 pub(crate) enum AllowedHosts {
     Any,
-    /// These names, IP addresses, and names without a dot, which nobody can register.
+    /// Accepts the listed names, any IP address, and any name without a dot. A stranger cannot register such a name.
     LocalOr(Arc<[String]>),
 }
 
@@ -106,7 +108,7 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str>
     headers.get(name)?.to_str().ok()
 }
 
-/// A value of `Host` without its port and brackets.
+/// Returns the host in the value of a `Host` header, without the port and the brackets of an IPv6 address.
 fn name_in(host: &str) -> &str {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,

@@ -12,10 +12,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::telemetry::warnings::{self, Topic};
 
-/// SIGHUP reloads the files immediately.
+/// How often the files are read again. SIGHUP reloads them immediately.
 const RELOAD_EVERY: Duration = Duration::from_secs(5);
 
-/// Calls `reload`, which may block, regularly until the last other reference is dropped.
+/// Starts a task that calls `reload` every few seconds and at each SIGHUP, on a thread where it may block. The task
+/// ends when `files` has been dropped everywhere else.
 pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T)) -> io::Result<()> {
     tokio::spawn(reload_loop(Arc::downgrade(files), reload, signal(SignalKind::hangup())?));
     Ok(())
@@ -49,7 +50,8 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
         self.current.read().clone()
     }
 
-    /// Parses the content again if it has changed. If it is invalid, warns and keeps the previous value.
+    /// Reads the files with `read`, and if their content has changed, replaces the value with the result of `parse`. If
+    /// either step fails, the previous value stays, and a warning names `what` and `file`.
     pub(crate) fn reload(
         &self,
         what: &str,
@@ -73,8 +75,9 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     }
 }
 
-/// Warns about the entries of a file that were left out. A mistake in one entry must not keep the others from loading:
-/// whoever was removed in the same edit would stay trusted.
+/// Warns that invalid entries of `file` were skipped, or ends that warning if there are no `mistakes`. We skip such
+/// entries instead of rejecting the file, because otherwise an entry that was deleted in the same edit would stay
+/// trusted.
 pub(crate) fn warn_of_skipped(file: &str, mistakes: &[anyhow::Error]) {
     let text = |first| format!("{file} was loaded without {} of its entries: {first:#}", mistakes.len());
     warnings::set(Topic::File, &format!("entries of {file}"), mistakes.first().map(text));

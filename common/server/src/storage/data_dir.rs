@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 
 /// `bazaar cluster` stores the cluster's id in this file, beside the data directories of the processes.
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
-/// If this file exists beside them, `bazaar cluster` does not bootstrap the cluster again.
+/// If this file exists beside the data directories, `bazaar cluster` does not bootstrap the cluster again.
 pub const BOOTSTRAPPED_FILE: &str = "bootstrapped";
 /// The file with the kind of the process and the format of the data, such as `catalog format 1`.
 pub const MARKER: &str = "BAZAAR";
@@ -21,7 +21,8 @@ pub const LOCK: &str = "LOCK";
 /// Only the owner can read the data.
 const PRIVATE: u32 = 0o700;
 
-/// Locked until this is dropped.
+/// The data directory of a process. It stays locked until this value is dropped, so that no other server can start with
+/// it.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -29,7 +30,9 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or creates the data directory of a process. `kind` is `order-replica` or `catalog`.
+    /// Opens and locks the data directory of a process, and creates it if necessary. `kind` is `order-replica` or
+    /// `catalog`, and `format` is the version of its data. Fails if the folder is in use, or has data of another kind
+    /// or format.
     pub fn open(path: &Path, kind: &str, format: u32) -> Result<Self> {
         let shown = path.display();
         make_private(path).with_context(|| format!("cannot create the data directory {shown}"))?;
@@ -81,7 +84,8 @@ impl DataDir {
         Self::lock_stopped(path)
     }
 
-    /// Like [`Self::open_stopped`], but without a look at the marker, which may be damaged.
+    /// Locks the data directory of a stopped process like [`Self::open_stopped`], but does not check the marker file,
+    /// which may be damaged.
     pub fn lock_stopped(path: &Path) -> Result<Self> {
         let shown = path.display();
         let lock = match File::open(path.join(LOCK)) {
@@ -123,7 +127,8 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(PRIVATE).create(path)
 }
 
-/// For data directories that an operator has created.
+/// Tries to take away the access of other users to a data directory. One that an operator has created may allow too
+/// much.
 fn restrict_permissions(path: &Path) {
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o777 & !PRIVATE != 0) {
         // Fails if the directory belongs to another user. This process may then need the permissions itself.
@@ -136,7 +141,8 @@ pub fn is_from_file_system(name: &OsStr) -> bool {
     name == "lost+found" || name == ".snapshot"
 }
 
-/// A hint for users who name the parent folder of the data directories.
+/// Returns the end of an error message that lists the replicas' folders in `path`, or an empty string. It helps users
+/// who have named the parent of the data directories by mistake.
 fn contained_replicas(path: &Path) -> String {
     let names = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let names = names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with("replica-"));
@@ -194,6 +200,7 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
     }
 }
 
+/// The temporary file to which new content is written before it is renamed to `path`.
 fn draft_of(path: &Path) -> PathBuf {
     path.with_extension("new")
 }

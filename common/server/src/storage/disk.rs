@@ -15,22 +15,26 @@ use crate::telemetry::warnings::{self, Topic};
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The most that one compaction of RocksDB writes before it deletes its input, with our settings.
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
-/// Even a large disk needs no warning while it has this much: more than 20 million orders fit.
+/// With this much free space, even a large disk causes no warning. It is enough for more than 20 million orders.
 const PLENTY_BYTES: u64 = 5 << 30;
-/// Each file takes an inode. These are enough to flush both databases and to create a checkpoint.
+/// The fewest free inodes with which a disk counts as having room. Each file takes one, and this many are enough to
+/// flush both databases and to create a checkpoint.
 const INODES_MIN: u64 = 64;
 const PLENTY_INODES: u64 = 1_000;
 
+/// How much space is left on a disk, from the best state to the worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Room {
     #[default]
     Enough,
-    /// The reserve is in use. It is for finishing what has begun.
+    /// Space is so low that the reserve was given up. The freed space is for finishing work that has already begun.
     Reserve,
-    /// Half of the reserve is gone too. The rest is for flushes and backups.
+    /// Half of the freed reserve is used up too, or hardly any inodes are left. The rest is kept for flushes and
+    /// backups.
     Exhausted,
 }
 
+/// The size and the free space of a file system in bytes, and its free inodes.
 #[derive(Debug, Clone, Copy)]
 struct Space {
     size: u64,
@@ -39,7 +43,7 @@ struct Space {
 }
 
 impl Space {
-    /// `None` if the file system does not report its size.
+    /// Measures the file system that holds `folder`. Returns `None` if it does not report its size.
     fn of(folder: &Path) -> Option<Self> {
         let disk = rustix::fs::statvfs(folder).ok().filter(|disk| disk.f_blocks > 0)?;
         Some(Self {
@@ -50,15 +54,19 @@ impl Space {
         })
     }
 
+    /// The size of the reserve in bytes: an eighth of the disk, up to [`RESERVE_BYTES_MAX`].
     fn reserve(self) -> u64 {
         RESERVE_BYTES_MAX.min(self.size / 8)
     }
 
-    /// What must stay free beside the reserve.
+    /// How many bytes must stay free in addition to the reserve, so that a database of `stored` bytes can still be
+    /// compacted.
     fn margin(self, stored: u64) -> u64 {
         self.reserve() + stored.min(COMPACTION_BYTES_MAX)
     }
 
+    /// Rates the free space for a database of `stored` bytes. `has_reserve` says whether the reserve file is allocated
+    /// now.
     fn room(self, stored: u64, has_reserve: bool) -> Room {
         // A quarter more than the reserve takes, or the next few writes would give it up again.
         let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
@@ -73,6 +81,8 @@ impl Space {
         }
     }
 
+    /// Returns a message for the operator if space or inodes are running low. It comes well before the reserve is
+    /// needed.
     fn warning(self, stored: u64) -> Option<String> {
         if self.free_inodes < PLENTY_INODES {
             return Some(format!(
@@ -86,7 +96,8 @@ impl Space {
     }
 }
 
-/// Whether a replica that has `stored` bytes on this disk could go on trading. Blocks.
+/// Whether the disk of `folder` has enough free space for a replica with `stored` bytes of data to keep taking trades.
+/// This call blocks.
 pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
     Space::of(folder).is_none_or(|space| space.room(stored, true) == Room::Enough)
 }
@@ -96,6 +107,7 @@ pub fn warn_if_low(folder: &Path) {
     warnings::set(Topic::Disk, "", Space::of(folder).and_then(|space| space.warning(0)));
 }
 
+/// Watches the disk of a data directory, and holds the reserve file while there is enough space.
 #[derive(Debug)]
 pub struct Disk {
     folder: PathBuf,
@@ -103,11 +115,13 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Prepares to watch the disk of `folder`. The first [`Self::check`] allocates the reserve.
     pub fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), reserve: None }
     }
 
-    /// Takes or gives up the reserve, and warns in time. `stored` is the size of the database in bytes. Blocks.
+    /// Measures the free space and returns its rating. Allocates the reserve if there is enough space, frees it if not,
+    /// and updates the warning about the disk. `stored` is the size of the database in bytes. This call blocks.
     pub fn check(&mut self, stored: u64) -> Room {
         let Some(space) = Space::of(&self.folder) else { return Room::Enough };
         warnings::set(Topic::Disk, "", space.warning(stored));
@@ -120,6 +134,7 @@ impl Disk {
         room
     }
 
+    /// Creates the reserve: an open file of `bytes` bytes whose name is already deleted.
     fn allocate(&self, bytes: u64) -> Option<File> {
         let path = self.folder.join("reserve");
         let file = File::create(&path).ok()?;

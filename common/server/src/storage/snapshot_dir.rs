@@ -9,14 +9,17 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+/// The most files that the manifest of a snapshot may list.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 const READ_BYTES: usize = 256 * 1024;
 
+/// A folder that holds the files of one snapshot, without subfolders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotDir {
     pub path: PathBuf,
 }
 
+/// The name, size and checksum of one file of a snapshot. A list of these is the snapshot's manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFile {
     pub name: String,

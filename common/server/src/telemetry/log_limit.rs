@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+/// Allows a fixed number of log lines per interval, and counts the lines beyond that.
 #[derive(Debug)]
 pub struct RateLimit {
-    /// Allowed per interval.
+    /// The number of lines that are allowed in one interval.
     lines_max: u64,
     interval: Duration,
     /// The start of the current interval, and its lines so far.
@@ -14,12 +15,13 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
+    /// Creates a limit of `lines_max` lines per `interval`.
     pub const fn new(lines_max: u64, interval: Duration) -> Self {
         Self { lines_max, interval, current: Mutex::new(None) }
     }
 
-    /// Returns `None` if the line must be suppressed. The first line of an interval gets the number of lines suppressed
-    /// before it, the others get 0.
+    /// Counts one log line. Returns `None` if the line must be suppressed. Otherwise returns how many suppressed lines
+    /// it should report: those of the previous interval for the first line of a new one, and 0 for later lines.
     pub fn allows(&self) -> Option<u64> {
         self.allows_at(Instant::now())
     }

@@ -16,7 +16,7 @@ use std::{
 
 use crate::telemetry::metrics::DROPPED_LOG_LINES;
 
-/// The size of the queue. More lines are dropped.
+/// How many bytes of log lines may wait to be written. Lines that do not fit are dropped.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// How long a process waits at its end until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) static LOGS: Logs = Logs::new();
 
+/// The queue between the threads that log and the thread that writes to standard error.
 #[derive(Debug)]
 pub(crate) struct Logs {
     queue: Mutex<Queue>,
@@ -35,7 +36,7 @@ pub(crate) struct Logs {
 struct Queue {
     is_started: bool,
     lines: VecDeque<Vec<u8>>,
-    /// The size of these lines and of the one that is being written.
+    /// The total size of the queued lines and of the line that is being written.
     bytes: usize,
     /// Dropped lines that have not been reported yet.
     dropped: u64,
@@ -74,6 +75,7 @@ impl Logs {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Queues a line. If the queue would then exceed `bytes_max`, drops and counts the line instead.
     fn push(&self, line: &[u8], bytes_max: usize) {
         let mut queue = self.queue();
         if line.len() > bytes_max.saturating_sub(queue.bytes) {
@@ -87,6 +89,8 @@ impl Logs {
         self.changed.notify_all();
     }
 
+    /// Writes queued lines to `out` forever. After lines were lost, the next successful write is followed by a warning
+    /// with their number.
     fn write_to(&self, mut out: impl Write) {
         let mut ends_within_line = false;
         let mut queue = self.queue();
@@ -133,7 +137,7 @@ impl Write for &Logs {
     }
 }
 
-/// Returns the number of bytes written.
+/// Writes as much of `line` as `out` accepts, and returns the number of bytes written.
 fn write_whole(out: &mut impl Write, line: &[u8]) -> usize {
     let mut written = 0;
     while written < line.len() {
@@ -148,6 +152,7 @@ fn write_whole(out: &mut impl Write, line: &[u8]) -> usize {
     written
 }
 
+/// The panic hook: reports a panic through the log instead of directly on standard error.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");

@@ -10,6 +10,7 @@ use crate::telemetry::process;
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
+/// The type of a metric in Prometheus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
     Counter,
@@ -28,7 +29,8 @@ impl MetricKind {
     }
 }
 
-/// A row in a table of metrics.
+/// The declaration of one metric: its name, type, labels and description. The methods that record values panic if they
+/// are used with another type or another number of labels.
 #[derive(Debug)]
 pub struct Metric {
     pub name: &'static str,
@@ -36,9 +38,11 @@ pub struct Metric {
     /// The names of the labels.
     pub labels: &'static [&'static str],
     pub help: &'static str,
-    /// A static key caches the hash of the name.
+    /// The key under which the metric is registered if it has no labels. It is kept because it caches the hash of the
+    /// name.
     key: Key,
-    /// The counter or the histogram without labels. Finding it takes longer than recording a value.
+    /// The handle of a counter without labels; the next field is the same for a histogram. They are kept because
+    /// looking up a handle takes longer than recording a value.
     counter: OnceLock<Counter>,
     histogram: OnceLock<Histogram>,
 }
@@ -56,17 +60,17 @@ impl Metric {
         }
     }
 
-    /// For [`crate::metric_table`].
+    /// Declares a counter. Only [`crate::metric_table`] should call this.
     pub const fn counter_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
         Self::new(MetricKind::Counter, name, labels, help)
     }
 
-    /// For [`crate::metric_table`].
+    /// Declares a gauge. Only [`crate::metric_table`] should call this.
     pub const fn gauge_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
         Self::new(MetricKind::Gauge, name, labels, help)
     }
 
-    /// For [`crate::metric_table`].
+    /// Declares a histogram. Only [`crate::metric_table`] should call this.
     pub const fn histogram_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
         Self::new(MetricKind::Histogram, name, labels, help)
     }
@@ -77,6 +81,7 @@ impl Metric {
         ["seconds", "bytes"].into_iter().find(|unit| stem.rsplit('_').next() == Some(*unit))
     }
 
+    /// The counter of a metric that has no labels.
     pub fn counter(&self) -> Counter {
         let register = || {
             // Without the recorder, the counts would be lost forever.
@@ -92,6 +97,7 @@ impl Metric {
         self.with_key(values, |key| with_recorder(|recorder| recorder.register_counter(key, &METADATA)))
     }
 
+    /// The gauge of a metric that has no labels.
     pub fn gauge(&self) -> Gauge {
         self.gauge_of(&[])
     }
@@ -102,6 +108,7 @@ impl Metric {
         self.with_key(values, |key| with_recorder(|recorder| recorder.register_gauge(key, &METADATA)))
     }
 
+    /// The histogram of a metric that has no labels.
     pub fn histogram(&self) -> &Histogram {
         self.histogram.get_or_init(|| {
             // Without the recorder, the values would be lost forever.
@@ -116,10 +123,12 @@ impl Metric {
         self.with_key(values, |key| with_recorder(|recorder| recorder.register_histogram(key, &METADATA)))
     }
 
+    /// Panics unless the metric was declared with this type, and with one label for each of the `values`.
     fn require(&self, kind: MetricKind, values: &[&str]) {
         assert_eq!((self.kind, self.labels.len()), (kind, values.len()), "{} must be used as declared", self.name);
     }
 
+    /// Calls `register` with the key that consists of the metric's name and these label values.
     fn with_key<T>(&self, values: &[&str], register: impl FnOnce(&Key) -> T) -> T {
         if values.is_empty() {
             return register(&self.key);
@@ -128,6 +137,7 @@ impl Metric {
         register(&Key::from_parts(self.name, labels.collect::<Vec<_>>()))
     }
 
+    /// Registers the unit and the description that `GET /metrics` shows.
     fn describe(&self) {
         let name = KeyName::from_const_str(self.name);
         let unit = self.unit().and_then(Unit::from_string);
@@ -165,7 +175,8 @@ pub fn metrics_handle() -> &'static PrometheusHandle {
     })
 }
 
-/// Registers the metrics of a process. Counts before the first call are lost.
+/// Registers the metrics in `tables`, and those that all processes have. Call it at the start of a process, because
+/// values that are recorded earlier can be lost.
 pub fn begin(tables: &[&[&'static Metric]]) {
     metrics_handle();
     for metric in tables.iter().copied().chain([SERVICE]).flatten() {
@@ -181,7 +192,7 @@ pub fn begin(tables: &[&[&'static Metric]]) {
 /// Declares a static [`Metric`] for each row, and a table of all rows.
 ///
 /// ```
-/// crate::metric_table! {
+/// bazaar_server::metric_table! {
 ///     /// The metrics of the shop.
 ///     METRICS {
 ///         SALES: counter_named "shop_sales_total" ["kind"] "Items sold, by kind.";

@@ -18,12 +18,13 @@ const MEGABYTE: u64 = 1_000_000;
 
 static STARTED: OnceLock<SystemTime> = OnceLock::new();
 
-/// Only the first call counts.
+/// Records the current time as the start of the process. Later calls change nothing.
 pub(crate) fn record_start() {
     STARTED.get_or_init(SystemTime::now);
 }
 
-/// Appends the metrics in the format of Prometheus.
+/// Appends the CPU time, memory, threads, open files and start time of this process to `out`, in the format of
+/// Prometheus.
 pub(crate) fn render(out: &mut String) {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
@@ -50,7 +51,7 @@ pub fn free_bytes(folder: &Path) -> u64 {
     disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Fails if the disk has fewer free bytes.
+/// Fails with `StorageFull` if the disk of `folder` has fewer than `bytes` bytes free.
 pub fn require_room(folder: &Path, bytes: u64) -> io::Result<()> {
     let free = free_bytes(folder);
     if bytes <= free {
@@ -60,6 +61,7 @@ pub fn require_room(folder: &Path, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
+/// Appends one metric with its description and type to `out`. A metric without a value is left out.
 fn line(out: &mut String, metric: &Metric, value: Option<f64>) {
     let Some(value) = value else { return };
     let Metric { name, kind, help, .. } = metric;
@@ -67,6 +69,7 @@ fn line(out: &mut String, metric: &Metric, value: Option<f64>) {
     let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {}\n{name} {value}\n\n", kind.as_str());
 }
 
+/// Returns the number after `name` in the first line of `text` that begins with `name`.
 fn number_after(text: &str, name: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()

@@ -18,6 +18,7 @@ tokio::task_local! {
 pub struct RequestId(pub HeaderValue);
 
 impl RequestId {
+    /// Generates a new, unique id.
     pub fn fresh() -> Self {
         let mut buffer = uuid::Uuid::encode_buffer();
         let text = uuid::Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
@@ -43,7 +44,8 @@ impl RequestId {
         Self::current().unwrap_or_else(Self::fresh)
     }
 
-    /// The id of a request that also carries the work of `others` more, such as `id+2`.
+    /// Returns the id for a call that combines this request with `others` more requests. With two others, `abc` becomes
+    /// `abc+2`.
     #[must_use]
     pub fn shared_with(&self, others: usize) -> Self {
         if others == 0 {
@@ -89,13 +91,13 @@ impl RequestContext {
         CURRENT.scope(self.clone(), work)
     }
 
-    /// The context of a request that carries the work of several: the id of the first and the number of others. `span` is
-    /// the part that their traces share.
+    /// Returns the context for a call that combines the request `first` with `others` more requests. `span` is the span
+    /// of that call, if any of the requests is traced.
     pub fn shared(first: &Self, others: usize, span: Option<&Span>) -> Self {
         Self { id: first.id.shared_with(others), trace: span.map(Span::point) }
     }
 
-    /// Continues the trace in `span`, if there is one.
+    /// Makes `span` the parent of the spans that follow in this context. Without a span, the context stays as it is.
     #[must_use]
     pub fn within(self, span: Option<&Span>) -> Self {
         match span {

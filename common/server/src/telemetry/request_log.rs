@@ -10,17 +10,18 @@ use bazaar_protocol::{ApiError, ErrorKind};
 
 use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, request_context::RequestContext};
 
+/// The default of `--slow-request-ms`: requests that take at least this many milliseconds are logged.
 pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
-/// An overloaded process must not spend its time on logging.
+/// The limit for lines about slow and failed requests. An overloaded process must not spend its time on logging.
 const LINES_PER_SECOND_MAX: u64 = 50;
-/// A client chooses the path, and must not decide how fast the log grows.
+/// A longer path is cut off in the log. The client chooses the path, and must not decide how fast the log grows.
 const PATH_BYTES_MAX: usize = 300;
-/// An error is a normal response here, which probes expect.
+/// Failures on these paths are not logged, because probes ask them all the time and an error is a normal answer.
 const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
 
 static SLOW_MS: AtomicU64 = AtomicU64::new(SLOW_REQUEST_MS_DEFAULT);
 
-/// 0 turns the logging of slow requests off.
+/// Sets the duration in milliseconds from which a request is logged as slow. With 0, no request counts as slow.
 pub(crate) fn set_slow_ms(millis: u64) {
     SLOW_MS.store(millis, Ordering::Relaxed);
 }
@@ -41,6 +42,7 @@ pub fn may_log() -> bool {
     allowed
 }
 
+/// What the log and the trace record about a finished request.
 pub(crate) struct RequestSummary<'a> {
     /// Whether a client sent the request, not another process of the cluster.
     pub(crate) is_public: bool,
@@ -50,12 +52,14 @@ pub(crate) struct RequestSummary<'a> {
 }
 
 impl RequestSummary<'_> {
-    /// Processes of the cluster retry failed reads, so those failures are not logged.
+    /// Whether a failure of this request stays out of the log. That holds for probes, and for reads by other processes
+    /// of the cluster, which retry them.
     fn may_fail_quietly(&self) -> bool {
         QUIET_PATHS.contains(&self.path) || (!self.is_public && self.method == "GET")
     }
 }
 
+/// Logs a request if it was slow or has failed with a server error, within the limit of lines per second.
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());

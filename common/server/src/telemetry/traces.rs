@@ -28,7 +28,7 @@ use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
 
 /// The header that passes a trace on (W3C Trace Context).
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// Links from a shared span to other traces.
+/// The most links to other traces that the span of a combined call gets.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a process waits at its end until the last spans are sent.
@@ -47,6 +47,8 @@ impl TracePoint {
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
 
+    /// Parses the value of a `traceparent` header. Returns `None` if it is invalid or the sender does not trace the
+    /// request.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let version = parts.next()?;
@@ -67,6 +69,7 @@ impl TracePoint {
         format!("00-{}-{}-01", self.0.trace_id(), self.0.span_id())
     }
 
+    /// The id of the whole trace, in hexadecimal.
     pub fn trace_id(&self) -> String {
         self.0.trace_id().to_string()
     }
@@ -78,7 +81,7 @@ impl fmt::Debug for TracePoint {
     }
 }
 
-/// A span ends when it is dropped.
+/// One timed step of a traced request. The step ends when this value is dropped.
 pub struct Span(SdkSpan);
 
 impl fmt::Debug for Span {
@@ -88,7 +91,8 @@ impl fmt::Debug for Span {
 }
 
 impl Span {
-    /// Starts a trace if the request is selected.
+    /// Starts a new trace for a request, and returns its first span. Returns `None` if traces are off or the request is
+    /// not in the sample.
     pub(crate) fn begin(name: &'static str) -> Option<Self> {
         TRACER.get()?;
         Self::start(builder(name, SpanKind::Server), &opentelemetry::Context::new())
@@ -99,7 +103,8 @@ impl Span {
         Self::under(builder(name, SpanKind::Server), parent)
     }
 
-    /// Continues the first of these traces and links to the others. `None` if there are no traces.
+    /// Starts a span for work that several requests share. The span belongs to the trace of the first of the `parents`,
+    /// and has links to the others. Returns `None` if there are no parents or traces are off.
     pub fn part(name: &'static str, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
         Self::of_kind(name, SpanKind::Internal, parents)
     }
@@ -117,13 +122,15 @@ impl Span {
         Self::under(builder(name, kind).with_links(links), &first)
     }
 
-    /// Records a span that ends now and took `duration`, with a link to the shared span that continues its work.
+    /// Records a step that has just ended after `duration`, as a span under `parent`. If the work went on in a span
+    /// that several requests share, `shared` adds a link to that span.
     pub fn note(name: &'static str, parent: &TracePoint, duration: Duration, shared: Option<&TracePoint>) {
         let links = shared.map(|shared| Link::with_context(shared.0.clone())).into_iter().collect();
         let start = SystemTime::now() - duration;
         drop(Self::under(builder(name, SpanKind::Internal).with_start_time(start).with_links(links), parent));
     }
 
+    /// Starts `span` as a child of `parent`.
     fn under(span: SpanBuilder, parent: &TracePoint) -> Option<Self> {
         Self::start(span, &opentelemetry::Context::new().with_remote_span_context(parent.0.clone()))
     }
@@ -133,15 +140,17 @@ impl Span {
         if span.span_context().is_sampled() { Some(Self(span)) } else { None }
     }
 
-    /// The position for spans within this span.
+    /// Returns the position in the trace from which child spans of this span start.
     pub fn point(&self) -> TracePoint {
         TracePoint(self.0.span_context().clone())
     }
 
+    /// Adds an attribute to the span.
     pub fn set(&mut self, key: &'static str, value: impl Into<opentelemetry::Value>) {
         self.0.set_attribute(KeyValue::new(key, value));
     }
 
+    /// Marks the span as failed.
     pub fn fail(&mut self, reason: impl Into<std::borrow::Cow<'static, str>>) {
         self.0.set_status(Status::error(reason));
     }
@@ -151,7 +160,8 @@ fn builder(name: &'static str, kind: SpanKind) -> SpanBuilder {
     SpanBuilder::from_name(name).with_kind(kind)
 }
 
-/// Sends the spans. The last ones are lost without [`Self::stop`].
+/// The exporter that sends finished spans to the collector in batches. Call [`Self::stop`] before the process ends, or
+/// the last batch is lost.
 #[derive(Debug)]
 pub(crate) struct Traces(SdkTracerProvider);
 
@@ -194,7 +204,8 @@ fn process_name() -> String {
     std::env::var("OTEL_SERVICE_NAME").ok().or_else(of_binary).unwrap_or_else(|| "bazaar".to_owned())
 }
 
-/// OpenTelemetry calls the exporter on its own thread, but the HTTP client needs the runtime.
+/// Runs each export on the tokio runtime. OpenTelemetry calls the exporter on a thread of its own, but the HTTP client
+/// works only on the runtime.
 #[derive(Debug)]
 struct OnRuntime {
     exporter: Arc<OtlpExporter>,

@@ -1,7 +1,8 @@
-//! What this process knows will run out, has drifted or was not loaded, while it still works.
+//! Warnings about conditions that need an operator although the process still works, such as a disk that is filling up
+//! or a certificate that expires soon.
 //!
-//! Whoever finds such a condition calls [`set`], and again when it has ended. That is all it takes to have it in the log,
-//! in the metric `bazaar_warnings` with its alert, and in `bazaar status`.
+//! The code that finds such a condition calls [`set`] with a text, and with `None` when the condition has ended. The
+//! warning then appears in the log, in the metric `bazaar_warnings` with its alert, and in `bazaar status`.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::metrics::WARNINGS;
 
+/// What a warning is about. In lower case, it is the label of the metric `bazaar_warnings`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     Disk,
@@ -40,7 +42,8 @@ pub(super) fn begin() {
 
 static CURRENT: Mutex<BTreeMap<(Topic, String), String>> = Mutex::new(BTreeMap::new());
 
-/// Begins, updates or ends a warning. `subject` tells several of one topic apart, such as two files.
+/// Raises or updates a warning, or ends it if `text` is `None`. `subject` tells apart several warnings of one topic,
+/// such as those about two files. An update is logged only if more than its numbers has changed.
 pub fn set(topic: Topic, subject: &str, text: Option<String>) {
     let mut current = CURRENT.lock();
     let key = (topic, subject.to_owned());
@@ -62,6 +65,7 @@ pub fn set(topic: Topic, subject: &str, text: Option<String>) {
     topic.gauge().set(count as f64);
 }
 
+/// Returns the texts of all current warnings of this process.
 pub fn all() -> Vec<String> {
     CURRENT.lock().values().cloned().collect()
 }

@@ -1,4 +1,21 @@
-//! Authentication and authorization with tokens. Without `[auth]` in the configuration, all requests are allowed.
+//! Checks the token of a request, and decides what its sender may do and see.
+//!
+//! A client sends its token in the header `Authorization: Bearer TOKEN`. [`Auth`] looks it up in the file of
+//! [`tokens`], which is reloaded while the process runs, and checks that the token has the scope that the route needs.
+//! The result is a [`Sender`], which handlers ask about accounts. Without `[auth]` in the configuration, no request
+//! needs a token.
+//!
+//! Two rules keep clients apart:
+//!
+//! - A token can be bound to an account. It then trades only as that account, and sees only the orders and baskets of
+//!   that account. A request without a token sees no account at all, so leaving the token out gains nothing.
+//! - Idempotency keys belong to the name of a token. Two clients that happen to choose the same key do not get each
+//!   other's results.
+//!
+//! For example, take a token with the scope `trade` that is bound to the account `alice`. Its trade without an account
+//! is made for `alice`, its trade for `bob` is forbidden, and an order of `bob` is not found.
+//!
+//! Begin with [`Auth::check`].
 
 pub mod tokens;
 
@@ -23,9 +40,10 @@ const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: 
 /// Who has sent a request. Cheap to clone.
 #[derive(Debug, Clone)]
 pub enum Sender {
-    /// Tokens are off, so everyone may do everything but manage stocks, which needs the catalog's port then.
+    /// Tokens are off. The sender may do everything except manage stocks, which is then possible only on the catalog's
+    /// port.
     Unrestricted,
-    /// Tokens are on, but the request has needed none.
+    /// Tokens are on, but this request was allowed without one.
     Anonymous,
     Token(Arc<Token>),
 }
@@ -41,7 +59,8 @@ impl Sender {
         extensions.get().cloned().ok_or_else(unchecked)
     }
 
-    /// The name of the token, which is the scope of the sender's idempotency keys.
+    /// The name of the sender's token, if it has one. Idempotency keys are stored under this name, so that the keys of
+    /// two clients never collide.
     pub fn scope(&self) -> Option<&KeyScope> {
         if let Self::Token(token) = self { Some(&token.name) } else { None }
     }
@@ -51,6 +70,7 @@ impl Sender {
         if let Self::Token(token) = self { token.account.as_ref() } else { None }
     }
 
+    /// Whether the sender has the permission `wanted`.
     pub fn permits(&self, wanted: Permission) -> bool {
         match self {
             Self::Unrestricted => wanted != Permission::Manage,
@@ -59,8 +79,10 @@ impl Sender {
         }
     }
 
+    /// Checks that the sender has a token with the scope `manage`.
+    ///
     /// # Errors
-    /// `forbidden` unless the sender has the scope `manage`. `what` is what needs it.
+    /// `forbidden`, with a message that names `what` as the thing that needs the scope.
     pub fn require_manager(&self, what: &str) -> Result<(), ApiError> {
         if self.permits(Permission::Manage) {
             return Ok(());
@@ -79,7 +101,8 @@ impl Sender {
         self.sees_all() || self.account() == account
     }
 
-    /// What a list may contain, if the request has `named` this account.
+    /// Returns the filter for a list of orders, baskets or events. `named` is the account that the request asks for.
+    /// Without one, the list has everything that the sender may see.
     ///
     /// # Errors
     /// As [`Self::choose_account`].
@@ -91,7 +114,8 @@ impl Sender {
         })
     }
 
-    /// Like [`Self::choose_account`], in place. Returns whether the token has supplied the account.
+    /// Checks the `account` of a request like [`Self::choose_account`], and fills in the token's account if the request
+    /// names none. Returns whether it was filled in.
     pub fn imply_account(&self, account: &mut Option<AccountId>) -> Result<bool, ApiError> {
         let was_missing = account.is_none();
         *account = self.choose_account(account.take())?;
@@ -119,7 +143,7 @@ impl Sender {
 #[derive(Debug, Clone, Default)]
 pub struct Auth(Option<Arc<TokensFile>>);
 
-/// Reloaded when the file changes.
+/// The tokens file and its current content, which is reloaded when the file changes.
 #[derive(Debug)]
 struct TokensFile {
     file: String,
@@ -128,10 +152,10 @@ struct TokensFile {
 }
 
 impl Auth {
-    /// Loads the tokens and reloads them when their file changes, until the result is dropped.
+    /// Loads the tokens file, and keeps reloading it until the result is dropped. Without a `config`, tokens are off.
     ///
-    /// A start accepts every file that a reload accepts. Otherwise an edit that seemed to work would keep the process down
-    /// after its next restart.
+    /// Invalid entries are skipped with a warning, as in a reload. If a start were stricter than a reload, an edit that
+    /// seemed to work would keep the process down after its next restart.
     pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
         let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
         let content = read(file)?;
@@ -143,7 +167,8 @@ impl Auth {
         Ok(Self(Some(file)))
     }
 
-    /// Reloads a changed file now, without its invalid entries. If it cannot be read, the previous tokens stay.
+    /// Reloads the tokens file now if it has changed, and skips its invalid entries. If the file cannot be read, the
+    /// previous tokens stay valid.
     pub fn reload(&self) {
         if let Some(file) = &self.0 {
             file.reload();
@@ -155,7 +180,8 @@ impl Auth {
         self.0.is_some()
     }
 
-    /// A later check of a long-running read: the sender's token can expire, be removed, or be bound to another account.
+    /// Returns a function with which a long response, such as a stream, checks again that its sender may read. The
+    /// function returns `false` once the token has expired, was removed, or was bound to another account.
     pub fn still_permits(&self, headers: &HeaderMap, sender: Sender) -> impl Fn() -> bool + Send + Sync + use<> {
         let mut copy = HeaderMap::new();
         for value in headers.get_all(header::AUTHORIZATION) {
@@ -165,7 +191,8 @@ impl Auth {
         move || auth.check(&copy, Permission::Read).is_ok_and(|now| now.account() == sender.account())
     }
 
-    /// Like [`Self::check`], for a request that has just arrived: counts a rejection. `wanted` is `None` for open routes.
+    /// Checks the token of a new request like [`Self::check`], and counts a rejection in the metrics. `wanted` is
+    /// `None` for a route that needs no token.
     pub fn admit(&self, headers: &HeaderMap, wanted: Option<Permission>) -> Result<Sender, ApiError> {
         let Some(wanted) = wanted else {
             return Ok(if self.is_on() { Sender::Anonymous } else { Sender::Unrestricted });
@@ -210,13 +237,14 @@ fn read(file: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Parses the content of the tokens file. Invalid entries are skipped with a warning.
 fn parse(file: &str, content: &str) -> Arc<Tokens> {
     let (tokens, mistakes) = Tokens::parse_entries(content);
     reload::warn_of_skipped(file, &mistakes);
     Arc::new(tokens)
 }
 
-/// Fails at any mistake in the file, for `bazaar config check`. Servers skip the faulty entries instead.
+/// Checks the tokens file for `bazaar config check`, and fails at any mistake. Servers skip the faulty entries instead.
 pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
     Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
 }

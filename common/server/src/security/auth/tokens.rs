@@ -15,8 +15,9 @@ use time::{Date, Duration, OffsetDateTime};
 use toml::value::Datetime;
 use utoipa::ToSchema;
 
-/// Bounds the file, which each process reads again every few seconds.
+/// The most tokens that the file may have. Each process reads the whole file again every few seconds.
 const TOKENS_MAX: usize = 1_000;
+/// How long before a client's last token expires the operator is warned.
 const EXPIRY_WARNING: Duration = Duration::days(14);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -33,6 +34,7 @@ pub enum Permission {
 }
 
 impl Permission {
+    /// Every permission that a token can have.
     pub const ALL: [Self; 4] = [Self::Read, Self::Trade, Self::Admin, Self::Manage];
 }
 
@@ -58,7 +60,7 @@ impl FromStr for Permission {
     }
 }
 
-/// BLAKE3 of the token, in hexadecimal.
+/// Returns what the tokens file stores for a token: its BLAKE3 hash, in hexadecimal.
 pub fn hash(token: &str) -> String {
     blake3::hash(token.as_bytes()).to_hex().to_string()
 }
@@ -81,6 +83,7 @@ impl Token {
         wanted == Permission::Read || self.scopes.contains(&wanted)
     }
 
+    /// Whether the token has not expired yet. Days are counted in UTC.
     fn is_valid(&self) -> bool {
         self.expires.is_none_or(|day| today() < day)
     }
@@ -108,7 +111,7 @@ struct TokenEntry {
 }
 
 impl Tokens {
-    /// Fails at any mistake. For commands that check a file before it is used.
+    /// Parses a tokens file, and fails at any mistake. This is for commands that check a file before servers use it.
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
         ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
@@ -118,7 +121,8 @@ impl Tokens {
         Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
     }
 
-    /// Parses each entry on its own. Returns the valid ones, and the mistakes in the others.
+    /// Parses a tokens file that may have mistakes. Returns the tokens of the valid entries, and an error for each of
+    /// the others.
     pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {
         if let Ok(tokens) = Self::parse(text) {
             return (tokens, Vec::new());
@@ -154,7 +158,8 @@ impl Tokens {
         (Self(tokens), mistakes)
     }
 
-    /// Names the clients whose last valid token expires soon. Bound tokens are left out: customers come and go.
+    /// Returns a warning if no token is valid, or if the last valid token of a client expires soon. Tokens that are
+    /// bound to an account are ignored, because it is normal for customers to come and go.
     pub(super) fn expiry_warning(&self) -> Option<String> {
         if !self.0.values().any(|token| token.is_valid()) {
             return Some("no token is valid, so nobody can trade; add one to the tokens file".into());
@@ -181,13 +186,15 @@ impl Tokens {
 /// The account of each name.
 type Accounts = HashMap<String, Option<AccountId>>;
 
-/// Tokens with one name share their keys. With two accounts, the trade of one would be taken for a retry of the other.
+/// Fails if an earlier token with the same name is bound to another account. Tokens with one name share their
+/// idempotency keys, so a trade of one account could be mistaken for a retry of the other's.
 fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -> Result<()> {
     let first = accounts.entry(name.to_string()).or_insert_with(|| account.clone());
     ensure!(first == account, "token {name}: an earlier token with this name has another account; choose another name");
     Ok(())
 }
 
+/// Validates one entry of the tokens file, and converts it to a token.
 fn token(entry: TokenEntry) -> Result<Token> {
     let name = KeyScope::new(&entry.name)?;
     ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read, manage and admin");
@@ -207,6 +214,7 @@ fn today() -> Date {
     OffsetDateTime::now_utc().date()
 }
 
+/// Converts a TOML date. Fails if it has a time or an offset.
 fn date_of(given: &Datetime) -> Result<Date> {
     match given {
         Datetime { date: Some(date), time: None, offset: None } => {
@@ -216,7 +224,7 @@ fn date_of(given: &Datetime) -> Result<Date> {
     }
 }
 
-/// The date in so many days, in the format of `expires`.
+/// Returns the date `days` days from today (UTC), in the format of the field `expires`.
 pub fn date_in(days: u32) -> String {
     today().saturating_add(Duration::days(days.into())).to_string()
 }
