@@ -22,10 +22,10 @@ use crate::{
     startup::{Listeners, Options, run},
 };
 
-/// With more instances on one machine, their ports would reach those of the order replicas.
+/// The most frontends on one machine. The ports of further instances would collide with those of the order replicas.
 const INSTANCES_MAX: i64 = 50;
 const THREADS_MAX: i64 = 1_024;
-/// Each instance adds this to the configured ports.
+/// The distance between the ports of one frontend and those of the next on the same machine.
 const INSTANCE_PORT_STEP: u16 = 100;
 
 /// The public HTTP server of the stock bazaar. Flags override environment variables, which override the configuration
@@ -84,6 +84,7 @@ struct Args {
     playground_script: Option<PathBuf>,
 }
 
+/// Runs the frontend with the arguments of the command line, and ends the process when it stops.
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     // One core is left to a replica on the same machine. On two cores, a second thread makes trades slower.
@@ -114,6 +115,8 @@ pub fn main() -> ExitCode {
     })
 }
 
+/// Returns the local cluster that the dashboard may control. There is one only if both playground flags are set and the
+/// public listener is on a loopback address.
 fn playground(args: &Args, config: &ClusterConfig) -> Result<Option<Playground>> {
     let Some(data) = &args.playground else { return Ok(None) };
     let Some(script) = &args.playground_script else { return Ok(None) };
@@ -123,6 +126,7 @@ fn playground(args: &Args, config: &ClusterConfig) -> Result<Option<Playground>>
     Playground::open(script, data, &args.common.config).map(Some)
 }
 
+/// Loads the configuration, moves its ports and its cache log to those of this instance, and applies the flags.
 fn configured(args: &Args) -> Result<ClusterConfig> {
     let mut config = args.common.load_config()?;
     let part = &mut config.frontend;
@@ -149,6 +153,7 @@ fn of_instance(mut address: SocketAddr, instance: u16) -> Result<SocketAddr> {
     Ok(address)
 }
 
+/// Returns the port that frontend number `instance` (from 1) uses in place of the configured `port`.
 fn port_of_instance(port: u16, instance: u16) -> Result<u16> {
     let moved = port.checked_add((instance - 1) * INSTANCE_PORT_STEP);
     moved.with_context(|| {
@@ -156,7 +161,8 @@ fn port_of_instance(port: u16, instance: u16) -> Result<u16> {
     })
 }
 
-/// `cache.log` becomes `cache-2.log` for the second frontend.
+/// Gives each frontend on a machine its own file: `cache.log` stays as it is for the first, and becomes `cache-2.log`
+/// for the second.
 fn numbered(path: &Path, instance: u16) -> PathBuf {
     if instance == 1 {
         return path.to_owned();

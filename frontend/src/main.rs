@@ -1,3 +1,5 @@
+//! The program `bazaar-frontend`. All its code is in the library of this crate.
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -4,6 +4,7 @@
 use bazaar_protocol::{ApiError, ErrorKind};
 use bazaar_server::http::fair::{Pool, Share};
 
+/// The memory that all bodies of one kind may take together.
 const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The memory for one kind of body. Cheap to clone.

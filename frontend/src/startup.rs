@@ -34,11 +34,14 @@ use crate::{
 /// The default of `frontend.connections_max`. A hostile client can make a connection take about 100 KB. With this many, and
 /// with the pools of [`BodyMemory`], a frontend fits into 512 MiB.
 const CONNECTIONS_MAX: usize = 3_000;
-/// For each of the two listeners that only operators and monitoring use.
+/// The limit of connections on the internal listener, and on the admin listener. Only operators and monitoring use
+/// these two.
 const INTERNAL_CONNECTIONS_MAX: usize = 64;
-/// Several round trips of a distant client. An idle connection delays the shutdown by this time.
+/// How long an open public connection can still send a request after the shutdown has begun. This covers several round
+/// trips of a distant client. An idle connection delays the shutdown by this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
+/// The three bound ports of a frontend: `public` for clients, `internal` for operators, and `admin` for metrics.
 #[derive(Debug)]
 pub struct Listeners {
     pub public: TcpListener,
@@ -196,6 +199,7 @@ pub async fn run(
     result
 }
 
+/// Returns an error if the dashboard's task ends before `shutdown`. Returns `None` at once if the dashboard is off.
 async fn ui_ended(task: Option<&mut JoinHandle<()>>, shutdown: &CancellationToken) -> Option<anyhow::Error> {
     Some(ended_early(task?, "the dashboard's task", shutdown).await)
 }

@@ -30,7 +30,8 @@ use crate::{
     lookup::catalog_client::CatalogClient,
 };
 
-/// Short, so that a paused process does not delay the update.
+/// The time limit for asking a process about its health. It is short, so that a paused process hardly delays the
+/// update.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Timeout of requests for the Raft state and the digest.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
@@ -51,6 +52,7 @@ impl ReplicaAddresses {
     }
 }
 
+/// Asks the replicas and the catalog for their state, and builds a [`View`] from the answers.
 pub(crate) struct Collector {
     gateway: Gateway,
     catalog: CatalogClient,
@@ -59,7 +61,7 @@ pub(crate) struct Collector {
     clock: Clock,
     caller: Caller,
     addresses: BTreeMap<ReplicaId, ReplicaAddresses>,
-    /// The dashboard shows these while a replica is unreachable.
+    /// The last Raft state that each replica has reported. The dashboard shows it while the replica is unreachable.
     last_known: BTreeMap<ReplicaId, RaftView>,
     meter: Meter,
 }
@@ -89,15 +91,19 @@ impl Collector {
         }
     }
 
+    /// The admin address of each known replica.
     pub(crate) fn admins(&self) -> BTreeMap<ReplicaId, String> {
         self.addresses.iter().map(|(id, address)| (*id, address.admin.clone())).collect()
     }
 
-    /// Called after a pause, because rates over a pause would be misleading.
+    /// Forgets the earlier traffic. Call this when updates resume after a pause, because a rate over that pause would
+    /// be misleading.
     pub(crate) fn reset_rates(&mut self) {
         self.meter.reset();
     }
 
+    /// Asks all processes for their state, and returns the view for one update. A process that does not answer is shown
+    /// as such, so this never fails.
     pub(crate) async fn collect(&mut self) -> View {
         let healths = join_all(self.addresses.iter().map(|(id, address)| self.health(*id, address)));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
@@ -144,6 +150,8 @@ impl Collector {
         }
     }
 
+    /// Asks one replica for its health. Returns its id, its answer or the reason why there is none, and the response
+    /// time.
     async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, String>, Duration) {
         let started = Instant::now();
         let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
@@ -153,7 +161,7 @@ impl Collector {
         (id, health, started.elapsed())
     }
 
-    /// The reason why the catalog is not ready.
+    /// Returns why the catalog is not ready, or `None` if it is.
     async fn catalog(&self) -> Option<String> {
         match timeout(self.with_travel(HEALTH_TIMEOUT), self.catalog.check_ready(&RequestId::fresh())).await {
             Ok(result) => result.err().map(|error| error.message),
@@ -161,7 +169,7 @@ impl Collector {
         }
     }
 
-    /// The reason why this frontend does not accept trades.
+    /// Returns why this frontend knows no leader for trades, or `None` if it knows one.
     async fn frontend(&self) -> Option<String> {
         match timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await {
             Ok(Ok(_)) => None,
@@ -170,6 +178,8 @@ impl Collector {
         }
     }
 
+    /// Adds the Raft state of a replica to its health, and its digest of the orders up to `number`. An unreachable
+    /// replica keeps its last known Raft state.
     async fn fetch_details(
         &self,
         (id, health, round_trip): (ReplicaId, Result<Health, String>, Duration),
@@ -194,7 +204,7 @@ impl Collector {
         replica
     }
 
-    /// Extends a timeout for the distance between the hosts.
+    /// Extends a timeout by the time that a request needs to travel to the farthest replica and back.
     fn with_travel(&self, limit: Duration) -> Duration {
         limit + self.gateway.travel_time()
     }
@@ -231,6 +241,7 @@ impl Collector {
     }
 }
 
+/// Copies an outage, and converts its times with `wall` from the monotonic clock to milliseconds since 1970.
 fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOutage {
     ObservedOutage {
         lost: outage.lost,

@@ -46,7 +46,8 @@ pub struct Playground {
 }
 
 impl Playground {
-    /// Reads the token from the data directory.
+    /// Describes the local cluster with the data directory `data` and the configuration file `config`, and reads its
+    /// playground token. `program` is the path of `bazaar`. Fails if the token is missing or too short.
     pub fn open(program: &Path, data: &Path, config: &Path) -> Result<Self> {
         let file = data.join(TOKEN_FILE);
         let token = fs::read_to_string(&file)
@@ -62,6 +63,7 @@ impl Playground {
         Ok(Self { program: program.to_owned(), data: data.to_owned(), config, token })
     }
 
+    /// Builds the command `bazaar cluster VERB NAME` for a button of the dashboard.
     fn command(&self, body: &ControlBody) -> Command {
         let mut command = Command::new(&self.program);
         command.args(["cluster", body.verb.as_str()]);
@@ -74,6 +76,7 @@ impl Playground {
     }
 }
 
+/// Runs the commands of the dashboard's buttons.
 #[derive(Debug)]
 pub(crate) struct Control {
     playground: Playground,
@@ -82,6 +85,7 @@ pub(crate) struct Control {
     running: Arc<Mutex<()>>,
 }
 
+/// What a button does to a process. Each is a subcommand of `bazaar cluster`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verb {
@@ -118,7 +122,8 @@ struct CommandOutput {
     output: String,
 }
 
-/// `POST /ui/control {"verb": "kill", "name": "2"}`.
+/// Handles `POST /ui/control`: checks the playground token, and runs the command in a body such as
+/// `{"verb": "kill", "name": "2"}`.
 pub(super) async fn control(
     State(ui): State<Arc<Ui>>,
     headers: HeaderMap,
@@ -140,8 +145,8 @@ fn forbidden(reason: &str) -> Response {
     ApiFailure::new(ErrorKind::Forbidden, reason).into_response()
 }
 
-/// A request needs the token, and must come from a page of this listener on this machine. This protects against other
-/// websites.
+/// Checks that a request has the playground token and comes from a page of this listener on this machine, so that no
+/// other website can kill a process. Returns the reason if not.
 fn authorize(headers: &HeaderMap, token: &str) -> Result<(), &'static str> {
     if !is_for_loopback(headers) {
         return Err("only browsers on this machine can send commands");
@@ -161,7 +166,8 @@ fn is_equal(given: &str, token: &str) -> bool {
     given.len() == token.len() && differences == 0
 }
 
-/// Whether a name is a replica number or `catalog`, so that it cannot be an option. `bazaar` checks that it exists.
+/// Whether `name` is a replica number or `catalog`. Anything else could be taken for a flag of `bazaar`, which itself
+/// checks that the process exists.
 fn is_process(name: &str) -> bool {
     name == "catalog" || ((1..=2).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -171,8 +177,8 @@ impl Control {
         Self { playground, running: Arc::default() }
     }
 
-    /// The commands for the process `replica-2` or `catalog` that can work now. This asks the operating system, because over the
-    /// network a paused process looks like a slow one.
+    /// Returns the commands that make sense now for a process such as `replica-2` or `catalog`. It asks the operating
+    /// system for the state of the process, because over the network a paused process looks like a slow one.
     pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
         let status = || {
             let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")))
@@ -192,6 +198,7 @@ impl Control {
         }
     }
 
+    /// Runs one command and responds with its output. Fails if another command is still running.
     async fn run(&self, body: ControlBody) -> Result<Response, ApiFailure> {
         if !is_process(&body.name) {
             let text = format!("unknown process '{}'; expected a replica number or catalog", body.name);

@@ -14,11 +14,12 @@ use super::model::ReplicaState;
 pub(crate) const FAILOVERS_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
-/// Number of votes, and of overwrites, shown per failover.
+/// The most votes that are shown for one failover, and also the most overwrites of a log.
 const STEPS_OF_A_KIND_MAX: usize = 10;
-/// A leader that is cut off from the others still answers this frontend, until the frontend hears of the new one.
+/// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
+/// other replicas keeps answering until the frontend hears of the new one.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
-/// An older event cannot be the cause of an election.
+/// An event that is more than this long before an election does not count as its cause.
 const CAUSE_BEFORE_MS: f64 = 60_000.0;
 
 /// An outage as this frontend observed it. The fields correspond to those of the gateway's `Outage`.
@@ -38,6 +39,7 @@ pub(crate) struct ObservedOutage {
     pub(crate) newest_order: u64,
 }
 
+/// One change of the leader, with the steps that led to it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Failover {
     pub(crate) term: u64,
@@ -61,6 +63,7 @@ pub(crate) struct Failover {
     pub(crate) lost: Option<u64>,
 }
 
+/// What the replicas currently report about their orders. It shows whether a failover has lost any.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Orders {
     /// The number of orders on the leader.
@@ -98,8 +101,8 @@ fn sentence(event: &RaftEvent) -> String {
     }
 }
 
-/// The last failovers, newest first. `events` must have the newest first, too. The first election of a new cluster, for
-/// example, is not a failover.
+/// Returns the last failovers, newest first; `events` must be in that order too. An election counts as a failover only
+/// if it has a known cause or this frontend saw an outage, which leaves out the first election of a new cluster.
 pub(crate) fn failovers(
     events: &[(ReplicaId, RaftEvent)],
     outages: &[ObservedOutage],
@@ -110,6 +113,8 @@ pub(crate) fn failovers(
     elections.filter(|election| election.cause.is_some() || election.outage.is_some()).take(FAILOVERS_MAX).collect()
 }
 
+/// Collects what belongs to the `election` of `leader`: its cause, the votes, the overwritten entries, and the outage
+/// that this frontend saw.
 fn failover(
     leader: ReplicaId,
     election: &RaftEvent,
@@ -173,8 +178,9 @@ fn is_during(outage: &ObservedOutage, leader: ReplicaId, elected: UnixMs) -> boo
     elected >= outage.last_contact - margin_ms && outage.found.is_none_or(|found| elected <= found)
 }
 
-/// The number is certain because order numbers have no gaps. `None` while the replicas do not agree on all orders that were
-/// answered before the failover.
+/// Returns how many acknowledged orders a failover has lost. `newest` is the highest order number that was answered
+/// before it. Order numbers have no gaps, so comparing numbers is enough. Returns `None` while the replicas do not yet
+/// agree on all orders up to `newest`.
 fn lost(newest: u64, orders: Orders) -> Option<u64> {
     let held = orders.held?;
     let agreed = orders.agreed?;

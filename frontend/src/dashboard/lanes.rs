@@ -9,9 +9,9 @@ use bazaar_protocol::status::raft_view::{EntryState, LogView};
 
 use super::model::ReplicaState;
 
-/// Number of indexes in a window.
+/// The number of consecutive log indexes that the dashboard shows side by side. We call such a range a window.
 pub(crate) const WINDOW_ENTRIES: u64 = 10;
-/// How many of them come before the first entry of the newest term.
+/// In the window around the start of the newest term, this many indexes come before the term's first entry.
 const BEFORE_TERM_ENTRIES: u64 = 4;
 
 /// One index in the log of one replica.
@@ -29,13 +29,14 @@ pub(crate) enum Cell {
     },
 }
 
-/// The log of one replica. If that is unreachable, the last one that it reported.
+/// One row of the picture: a replica and its log. For an unreachable replica, this is the last log that it reported.
 #[derive(Debug)]
 pub(crate) struct Lane<'a> {
     pub(crate) replica: &'a ReplicaState,
     pub(crate) log: Option<LogView>,
 }
 
+/// The logs of all replicas.
 #[derive(Debug)]
 pub(crate) struct Lanes<'a>(pub(crate) Vec<Lane<'a>>);
 
@@ -67,12 +68,13 @@ impl<'a> Lanes<'a> {
         logs.all(|log| log.purged.is_some_and(|purged| purged.term == term))
     }
 
-    /// The indexes up to the last entry of any replica.
+    /// Returns the window of indexes that ends at the last entry of the longest log.
     pub(crate) fn newest(&self) -> RangeInclusive<u64> {
         let last = self.logs().filter_map(|log| log.last).max().unwrap_or(0);
         window(last.saturating_sub(WINDOW_ENTRIES - 1))
     }
 
+    /// Returns what the log of `lane` has at `index`. The state of an entry is judged against the logs of all replicas.
     pub(crate) fn cell(&self, lane: &Lane<'_>, index: u64) -> Cell {
         let Some(log) = &lane.log else { return Cell::Missing };
         match log.entry(index) {
@@ -90,8 +92,9 @@ fn window(first: u64) -> RangeInclusive<u64> {
     first..=first + WINDOW_ENTRIES - 1
 }
 
-/// The log that a replica has reported, with the entries that it has acknowledged to its leader since. Without them, a
-/// follower of a busy leader would seem to lack all the newest entries, only because it was asked a moment earlier.
+/// Returns the log that a replica has reported, extended by the entries that it has since acknowledged to its leader.
+/// Without them, a follower of a busy leader would seem to lack the newest entries, only because it was asked a moment
+/// earlier.
 fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
     let own = replica.raft.as_ref()?;
     let mut log = own.log.clone();

@@ -9,10 +9,11 @@ use bazaar_shop::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// An entry can contain thousands of trades.
+/// The time limit for fetching one entry, which can contain thousands of trades.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Leaves out the items that `sender` may not see.
+/// Fetches the log entry at `index` from the replica with the admin address `admin`, and removes the operations that
+/// `sender` may not see.
 pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64, sender: &Sender) -> Result<EntryView> {
     let after = index.checked_sub(1).map(|after| format!("after={after}&")).unwrap_or_default();
     let url = caller.url(admin, &format!("/admin/log?{after}limit=1"));
@@ -24,6 +25,7 @@ pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64, sender: &Sen
     Ok(entry)
 }
 
+/// Whether `sender` may see one item of a log entry, given as JSON. The kind of the item is recognized by its fields.
 fn is_visible(item: &Value, sender: &Sender) -> bool {
     let has = |field| item.get(field).is_some();
     if has("side") || item["lines"].is_array() {

@@ -1,12 +1,30 @@
-//! The dashboard at `/ui`. Its view *Market* is a client of the public API (`assets/market.js`). The frontend renders
-//! the view *Cluster*, and browsers update it from a stream of server-sent events.
+//! The dashboard at `/ui`, on which people can trade and watch the cluster work.
 //!
-//! While a dashboard is open, a task collects the state of all processes ([`collect`]) in a [`model::View`]. [`lanes`],
-//! [`history`] and [`traffic`] evaluate it, and [`render`] turns it into HTML. [`stream`] sends the changes to the
-//! browsers.
+//! It has two views. *Market* is a script that uses the public API like any other client (`assets/market.js`).
+//! *Cluster* shows the logs of the replicas, the failovers and the traffic. The frontend renders that view as HTML, and
+//! browsers update it from a stream of server-sent events.
 //!
-//! All clients that may read get the same stream, so it must not contain operations, accounts, idempotency keys or
-//! internal addresses. The operations of a log entry are filtered for each client ([`log_entry`]).
+//! # How the view Cluster is updated
+//!
+//! 1. While a dashboard is open, one task asks all processes for their state ([`collect`]), and stores the answers in a
+//!    [`model::View`].
+//! 2. [`lanes`] aligns the logs, [`history`] reconstructs the failovers, and [`traffic`] calculates the rates.
+//! 3. [`render`] turns the view into named pieces of HTML, and [`parts`] notes which of them have changed.
+//! 4. [`stream`] sends the changed pieces to each browser.
+//!
+//! For example, when the leader is killed, the next update finds it unreachable. The banner and the diagram change, so
+//! browsers receive these pieces again. Until the cluster is healthy, updates come every 300 ms instead of every
+//! second. In a local cluster, buttons can cause such faults ([`control`]).
+//!
+//! # Invariants
+//!
+//! - All clients that may read get the same stream, so it must not contain operations, accounts, idempotency keys or
+//!   internal addresses. The operations of a log entry are fetched separately, and filtered for each client
+//!   ([`log_entry`]).
+//! - The updates cost the cluster the same for any number of browsers, and stop soon after the last dashboard is
+//!   closed.
+//!
+//! Begin with `Ui::update` in this file.
 
 mod collect;
 pub(crate) mod control;
@@ -61,7 +79,7 @@ pub(crate) struct Ui {
     parts: watch::Sender<Parts>,
     /// One unit for each open event stream.
     watchers: Pool,
-    /// For decoded log entries.
+    /// Limits the memory for the log entries that clients request.
     entries: BodyMemory,
     /// Wakes the collecting task.
     wakeup: Notify,
@@ -127,11 +145,13 @@ impl Ui {
         }
     }
 
+    /// Whether a dashboard is open, or was requested a moment ago.
     fn is_watched(&self) -> bool {
         let visit = *self.last_visit.lock();
         self.watchers.used() > 0 || visit.is_some_and(|visit| visit.elapsed() < STOP_AFTER)
     }
 
+    /// Records that a client wants to see the dashboard, and wakes the task that collects the data.
     fn register_visit(&self) {
         *self.last_visit.lock() = Some(Instant::now());
         self.wakeup.notify_one();

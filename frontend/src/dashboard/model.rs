@@ -14,13 +14,15 @@ use bazaar_protocol::{
 
 use super::{history::Failover, traffic::Traffic};
 
+/// Everything that the dashboard knows about the cluster at one update.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     /// Milliseconds since 1970.
     pub(crate) at_unix_ms: f64,
     /// The cluster's state, with the time since the election.
     pub(crate) condition: ClusterHealth,
-    /// The same without this time, so that it changes only when something happens.
+    /// The cluster's state without the time since the election. Screen readers get this form, because it changes only
+    /// when something happens.
     pub(crate) steady: ClusterHealth,
     /// Sorted by ID.
     pub(crate) replicas: Vec<ReplicaState>,
@@ -34,9 +36,9 @@ pub(crate) struct View {
     pub(crate) route: Option<ReplicaId>,
     /// The last order that the digests cover.
     pub(crate) digest_number: u64,
-    /// Newest first.
+    /// The last failovers, newest first.
     pub(crate) failovers: Vec<Failover>,
-    /// Newest first.
+    /// The last events of all replicas, newest first.
     pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
 }
@@ -53,6 +55,7 @@ pub(crate) fn newest_leader(replicas: &[ReplicaState]) -> Option<&ReplicaState> 
     replicas.iter().filter(|replica| replica.leads()).max_by_key(|replica| replica.term())
 }
 
+/// What the dashboard knows about one replica.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaState {
     pub(crate) id: ReplicaId,
@@ -98,12 +101,13 @@ impl ReplicaState {
         }
     }
 
-    /// Oldest first.
+    /// The Raft events that this replica has reported, oldest first.
     pub(crate) fn events(&self) -> &[RaftEvent] {
         self.raft.as_ref().map_or(&[], |raft| raft.events.as_slice())
     }
 
-    /// Input for the assessment of the cluster. `now` is in milliseconds since 1970.
+    /// Converts this state to the form from which the health of the cluster is assessed. `now` is in milliseconds since
+    /// 1970.
     pub(crate) fn report(&self, now: f64) -> ReplicaReport {
         let elected = self.events().iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
         let leads_for = match elected {

@@ -12,6 +12,7 @@ pub(crate) struct Part {
     pub(crate) html: Arc<str>,
 }
 
+/// The current HTML of all parts, and the number of the update in which each one last changed.
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
     /// The number of updates so far.
@@ -22,6 +23,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
+    /// Stores the newly rendered parts, given as name and HTML. A part counts as changed only if its HTML differs.
     pub(crate) fn update(&mut self, fresh: Vec<(&'static str, String)>) {
         self.updates += 1;
         self.updated_at = Some(Instant::now());
@@ -33,7 +35,7 @@ impl Parts {
         self.parts = fresh.into_iter().map(entry).collect();
     }
 
-    /// The parts that changed after an update. After update 0, these are all.
+    /// Returns the parts that have changed since update number `update`. With 0, returns all parts.
     pub(crate) fn changed_after(&self, update: u64) -> impl Iterator<Item = &Part> {
         self.parts.iter().filter(move |(changed, _)| *changed > update).map(|(_, part)| part)
     }

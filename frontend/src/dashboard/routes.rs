@@ -23,6 +23,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
+/// Returns the routes of the dashboard. `/ui/control` exists only if the dashboard controls a local cluster.
 pub(crate) fn routes(ui: Arc<Ui>) -> Router {
     let mut routes = Router::new()
         .route("/", get(async || Redirect::temporary("/ui")))
@@ -40,6 +41,7 @@ pub(crate) fn routes(ui: Arc<Ui>) -> Router {
     routes.layer(middleware::map_response(add_security_headers)).with_state(ui)
 }
 
+/// Returns the routes for a frontend without a dashboard. They respond with 404, and name the setting that turns it on.
 pub(crate) fn disabled_routes() -> Router {
     let disabled =
         get(async || ApiFailure::new(ErrorKind::NotFound, "the dashboard is disabled (frontend.ui = false)"));
@@ -58,8 +60,9 @@ async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// `GET /ui`. The view Cluster also works without scripts, unless reading needs a token: browsers cannot send one with the
-/// request for a page, so a script requests the content.
+/// Handles `GET /ui`. The page comes with the current view Cluster, so that view works without scripts. But a browser
+/// cannot send a token when it loads a page. So if reading needs one, the page comes empty, and its script requests the
+/// content.
 async fn page(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Html<String> {
     let is_playground = ui.control.is_some();
     if ui.auth.check(&headers, Permission::Read).is_err() {

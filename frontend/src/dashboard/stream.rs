@@ -22,11 +22,12 @@ use tokio::sync::watch;
 
 use super::{Ui, parts::Parts};
 
+/// The default limit for dashboards that are open at the same time.
 pub(crate) const WATCHERS_MAX: usize = 64;
 /// An idle stream sends a comment this often, so that both sides notice a broken connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// Each event has new HTML for one part.
+/// Handles `GET /ui/events`: opens a stream in which each event has the new HTML for one part of the page.
 pub(super) async fn events(State(ui): State<Arc<Ui>>, sender: Sender, headers: HeaderMap) -> Response {
     let may_read = ui.auth.still_permits(&headers, sender);
     let shutdown = ui.shutdown.clone();

@@ -29,6 +29,7 @@ impl Counters {
         self.get(&metrics::CACHE_HITS) + self.get(&metrics::CACHE_MISSES) + self.get(&metrics::CACHE_BYPASSES)
     }
 
+    /// The number of errors that clients have received since the start, by kind.
     fn errors(&self) -> BTreeMap<String, u64> {
         let prefix = format!("{}{{kind=\"", metrics::FAILURES.name);
         let kinds = self.0.iter().filter_map(|(name, count)| {
@@ -54,8 +55,9 @@ impl Counters {
     }
 }
 
-/// A quantile of the requests between two readings of a histogram, in milliseconds, interpolated linearly within its
-/// bucket. `None` if there were no requests or the quantile is above the last bound.
+/// Estimates a latency quantile in milliseconds, for the requests between two readings of a histogram. `share` is 0.5
+/// for the median. The value is interpolated linearly within its bucket. Returns `None` if there were no requests, or
+/// if the quantile is above the last bound.
 fn quantile_ms(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Option<f64> {
     let earlier = |bound: f64| before.iter().find(|bucket| bucket.0 == bound).map_or(0.0, |bucket| bucket.1);
     let counts: Vec<(f64, f64)> = after.iter().map(|(bound, count)| (*bound, count - earlier(*bound))).collect();
@@ -108,7 +110,8 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// `at_ms` is the time of the reading in milliseconds.
+    /// Takes a new reading of the metrics, and returns the traffic since the previous one. `at_ms` is the time of the
+    /// reading in milliseconds since 1970.
     pub(crate) fn read(&mut self, at_ms: f64, counters: Counters) -> Traffic {
         let (last_at, last) = self.last.take().unwrap_or_else(|| (at_ms, counters.clone()));
         let seconds = (at_ms - last_at) / 1_000.0;
@@ -141,7 +144,8 @@ impl Meter {
         traffic
     }
 
-    /// Called after a pause, because rates over a pause would be misleading.
+    /// Forgets all readings. Call this when updates resume after a pause, because a rate over that pause would be
+    /// misleading.
     pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }

@@ -18,7 +18,7 @@ use super::{
     state::{GatewayEffect, Route},
 };
 
-/// Concurrent calls to the leader, per queue.
+/// How many calls of one batcher may be in flight at the same time.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
 /// Pause after a failed call, unless another leader is found meanwhile.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -37,12 +37,14 @@ pub trait Item: Clone {
     /// Whether a call that has failed may nevertheless have changed something.
     const IS_WRITE: bool;
 
+    /// How much of a call's capacity this item takes. A single trade takes 1.
     fn size(&self) -> usize;
 
-    /// Addresses an output to the task's lane for this kind of item.
+    /// Wraps an output in the variant of [`GatewayEffect`] for this kind of item.
     fn effect(output: Output<Self>) -> GatewayEffect;
 
-    /// The error for a request with these responses, if the leader has not executed all of it.
+    /// Looks at the leader's responses to one request. If the leader has refused to execute some of it, returns the
+    /// error that the client gets instead.
     fn refusal(_responses: &[Self::Response]) -> Option<ApiError> {
         None
     }
@@ -91,6 +93,7 @@ impl Item for Query {
     }
 }
 
+/// An event that a [`Batcher`] handles.
 #[derive(Debug, Clone)]
 pub enum Input<I: Item> {
     /// Clients sent requests. IDs are increasing. A request is never split over several calls.
@@ -101,6 +104,7 @@ pub enum Input<I: Item> {
     },
 }
 
+/// What a [`Batcher`] asks the gateway's task to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<I: Item> {
     /// Call a leader with the items of the requests `works`. The task must report [`Input::CallDone`].
@@ -129,7 +133,9 @@ struct Call<I> {
     expired: usize,
 }
 
-/// Invariant: the waiting requests and those of each call are sorted by ID, and thereby by deadline.
+/// The queue for one kind of item. It combines waiting requests into calls, and queues them again if a call fails.
+///
+/// Invariant: the waiting requests, and the requests of each call, are sorted by ID and thereby by deadline.
 #[derive(Debug)]
 pub struct Batcher<I> {
     waiting: VecDeque<PendingRequest<I>>,
@@ -142,6 +148,7 @@ pub struct Batcher<I> {
 }
 
 impl<I: Item> Batcher<I> {
+    /// Creates an empty queue. A request fails if it has no response `timeout` after its arrival.
     pub fn new(timeout: Duration) -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -152,6 +159,8 @@ impl<I: Item> Batcher<I> {
         }
     }
 
+    /// Queues new requests, or handles the end of a call. The requests of a successful call get their responses in
+    /// `effects`, and those of a failed call are queued again.
     pub fn step(&mut self, input: Input<I>, now: MonotonicTime, effects: &mut Vec<GatewayEffect>) {
         match input {
             Input::Arrived(requests) => {
@@ -175,13 +184,15 @@ impl<I: Item> Batcher<I> {
         }
     }
 
+    /// Whether requests are waiting and another call may start: either no call is in flight, or there is room for one
+    /// more and enough requests have gathered.
     fn can_send(&self) -> bool {
         let has_room = self.calls.len() < CONCURRENT_CALLS_MAX && self.is_batch_large_enough();
         !self.waiting.is_empty() && (self.calls.is_empty() || has_room)
     }
 
-    /// Whether the next call would be as large as every running one. A log entry costs the replicas as much as dozens of
-    /// trades in it, so smaller calls make all clients wait longer.
+    /// Whether at least as many requests are waiting as each call in flight has. A log entry costs the replicas as much
+    /// as dozens of trades in it, so starting smaller calls would make all clients wait longer.
     fn is_batch_large_enough(&self) -> bool {
         self.calls.values().all(|call| self.waiting.len() >= call.requests.len() - call.expired)
     }
@@ -194,7 +205,7 @@ impl<I: Item> Batcher<I> {
         }
     }
 
-    /// When [`Self::send`] has something to do without any further input.
+    /// The time from which [`Self::send`] would start a call. `None` if that needs another input first.
     pub fn next_send(&self) -> Option<MonotonicTime> {
         self.can_send().then_some(self.resume_at)
     }
@@ -217,6 +228,7 @@ impl<I: Item> Batcher<I> {
         I::effect(Output::Call { call, replica: route.replica, items, works })
     }
 
+    /// Whether this call is in flight and has not been given up.
     pub fn has(&self, call: CallId) -> bool {
         self.calls.contains_key(&call)
     }
@@ -246,8 +258,8 @@ impl<I: Item> Batcher<I> {
         self.waiting.make_contiguous().sort_by_key(|request| request.id);
     }
 
-    /// A leader was found. Gives up the calls to other leaders or terms, because a leader that hangs or is cut off never
-    /// answers them.
+    /// Switches to a newly found leader. Calls to another replica or term are given up, and their requests are queued
+    /// again, because a leader that hangs or is cut off would never answer them.
     pub fn follow(&mut self, route: Route) {
         self.resume_at = MonotonicTime::ZERO;
         let others: Vec<_> = self.calls.extract_if(.., |_, call| call.route != route).collect();
@@ -280,6 +292,7 @@ impl<I: Item> Batcher<I> {
         }
     }
 
+    /// The earliest deadline of all requests that have no response yet.
     pub fn next_deadline(&self) -> Option<MonotonicTime> {
         let waiting = self.waiting.front().map(|request| request.deadline);
         let sent =
@@ -289,6 +302,7 @@ impl<I: Item> Batcher<I> {
 }
 
 impl Batcher<Operation> {
+    /// The counts of retried, replayed and expired trades since the start.
     pub fn counts(&self) -> TradeCounts {
         self.counts
     }
@@ -299,7 +313,8 @@ impl Batcher<Operation> {
     }
 }
 
-/// False only if the call did not reach the leader, or the leader rejected it before the log.
+/// Whether a failed call may nevertheless have been executed. This is false only if the call did not reach the leader,
+/// or the leader rejected it before the log.
 fn may_have_been_applied(error: &CallError) -> bool {
     match error {
         CallError::Refused | CallError::Untrusted(_) => false,

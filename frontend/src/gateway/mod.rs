@@ -1,8 +1,43 @@
-//! The gateway, the frontend's client of the leader. It forwards operations and queries.
+//! The gateway sends the operations and queries of all clients to the leader.
 //!
-//! `Replicas` checks the health of the replicas and finds the leader. [`state`] is the state machine that decides what
-//! to send. `task` runs it and does the I/O. HTTP handlers use the handle [`Gateway`]. A submitted trade is executed even
-//! if its client disconnects.
+//! It solves two problems. A log entry costs the replicas about as much as dozens of trades in it, so requests that
+//! wait at the same time should share one call. And the leader can fail at any moment, perhaps after it has executed a
+//! call, so calls must be repeated without buying anything twice.
+//!
+//! # The parts
+//!
+//! - HTTP handlers use the handle `Gateway`. It takes a share of the queue for the client, and waits for the response.
+//! - [`state`] decides what to send and when, without I/O. It has one [`batcher`] for operations and one for queries,
+//!   so that reads do not wait for an fsync.
+//! - `task.rs` feeds that state machine with requests, replies and the time, and makes the calls over links.
+//!   `Replicas`, from `bazaar_server`, tells it which replica leads.
+//! - [`outages`] records each change of the leader for the dashboard.
+//!
+//! A *request* is what one client has sent. Its *items* are operations or queries. A *call* is one message to the
+//! leader, with the items of one or more requests.
+//!
+//! # Invariants
+//!
+//! - Every request gets exactly one response, at the latest at its deadline. A trade that is in the queue is sent even
+//!   if its client disconnects.
+//! - An operation keeps its idempotency key in every call, so the leader executes it at most once.
+//! - If any call with an operation may have been executed, a failure is reported as an unknown outcome, never as not
+//!   applied.
+//!
+//! # Example
+//!
+//! ```text
+//! trade A arrives          call 1 takes A to replica 3
+//! replica 3 commits A      it crashes before it replies, so call 1 fails, and A is queued again
+//! trades B and C arrive    they wait, because there is no leader
+//! replica 2 is elected     call 2 takes A, B and C to replica 2
+//! replica 2 replies        A gets its stored result, because its key is known; B and C are new orders
+//! ```
+//!
+//! The three clients notice only a pause. Had no leader appeared before the deadline, A would have failed with
+//! `outcome_unknown`, and B and C as not applied.
+//!
+//! Begin with [`state::GatewayState::step`], and then read [`batcher::Batcher`].
 
 pub mod batcher;
 pub mod outages;
@@ -44,7 +79,8 @@ use crate::{
     metrics,
 };
 
-/// A new connection with TLS takes three round trips, and its request may cause three more.
+/// How many round trips an HTTP request to another process may need: three for a new connection with TLS, and three
+/// more for the work that the request causes.
 const TRAVEL_ROUND_TRIPS: u32 = 6;
 /// How long [`Gateway::leader`] waits if none is known. That covers a usual failover.
 const LEADER_PATIENCE: Duration = Duration::from_millis(200);
@@ -57,13 +93,14 @@ type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 pub(crate) struct Gateway {
     inboxes: Inboxes,
     replicas: Arc<Replicas>,
-    /// One place for each trade that can wait, and for each order that a read can return.
+    /// Bounds the queue. A request holds one place for each of its trades, or for each order that its read can return.
     places: Pool,
     outages: SharedOutages,
 }
 
 impl Gateway {
-    /// The caller must run `replicas`, and abort the returned task at its end.
+    /// Starts the gateway's task, and returns the handle to the gateway and that task. The caller must keep `replicas`
+    /// running, and abort the task when the frontend stops.
     pub(crate) fn start(config: &ClusterConfig, replicas: Arc<Replicas>, clock: Clock) -> (Self, JoinHandle<()>) {
         let places = Pool::new(config.frontend.queued_trades_max.max(1));
         let outages = SharedOutages::default();
@@ -113,8 +150,8 @@ impl Gateway {
         self.submit(&self.inboxes.operations, operations).await
     }
 
-    /// A leader with an older program cannot decode a newer request. It would close the link, with the requests of other
-    /// clients on it.
+    /// Fails with `upgrading` unless the cluster has reached the version that a request needs. A leader with an older
+    /// program could not decode the request. It would close the link, and with it fail the requests of other clients.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::FIRST && self.route().is_none() {
             // A read waits for a leader, as a trade does.
@@ -124,7 +161,8 @@ impl Gateway {
         if current.unwrap_or(version::FIRST) >= needed { Ok(()) } else { Err(ApiError::upgrading()) }
     }
 
-    /// The output is current: the leader reads after this call has begun.
+    /// Sends a query to the leader, and retries until the deadline. The result is current, because the leader reads
+    /// only after this function was called.
     ///
     /// # Errors
     /// `overloaded`, `no_leader`, `no_quorum` or `upgrading`.
@@ -134,7 +172,7 @@ impl Gateway {
         query.decode_output(&self.submit(&self.inboxes.queries, vec![sent]).await?[0])
     }
 
-    /// The current leader.
+    /// Describes the current leader. If none is known, waits a moment for one.
     ///
     /// # Errors
     /// `no_leader` or `no_quorum`.
@@ -154,11 +192,14 @@ impl Gateway {
         })
     }
 
+    /// Sets the metrics for the length and the limit of the queue.
     pub(crate) fn update_gauges(&self) {
         metrics::GATEWAY_WAITING.gauge().set(self.places.used() as f64);
         metrics::GATEWAY_WAITING_MAX.gauge().set(self.places.size() as f64);
     }
 
+    /// Takes places in the queue for `items`, within the share of the current client. Fails with `overloaded` if they
+    /// do not become free in time.
     async fn take_places(&self, items: &[impl Item]) -> Result<Share, ApiError> {
         let fits = items.len() <= self.places.size();
         let places = if fits { self.places.take(items.iter().map(Item::size).sum()).await } else { None };
@@ -169,7 +210,7 @@ impl Gateway {
         Err(ApiError::new(ErrorKind::Overloaded, "too many requests are waiting for the leader; try again"))
     }
 
-    /// Returns one response for each item.
+    /// Hands `items` to the gateway's task, and waits until there is one response for each.
     async fn submit<I: Item>(
         &self,
         inbox: &mpsc::UnboundedSender<Submission<I>>,

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bazaar_protocol::{MonotonicTime, ReplicaId};
 
-/// The oldest outage is forgotten first.
+/// How many outages are remembered. The oldest one is forgotten first.
 pub const OUTAGES_MAX: usize = 16;
 /// Retries within this time after a new leader was found belong to the outage.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -14,7 +14,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 pub struct TradeCounts {
     /// Trades that were sent again after a failed call.
     pub resent: u64,
-    /// Those of them that the first attempt had already executed.
+    /// Resent trades that an earlier attempt had already executed.
     pub replayed: u64,
     /// Trades that failed at their deadline.
     pub expired: u64,
@@ -52,10 +52,12 @@ impl Outage {
         Some((self.last_answer.map_or(waited_from, |last| last.max(waited_from)), self.first_answer?))
     }
 
+    /// Whether the new leader was found so long ago that further retries no longer belong to this outage.
     fn is_settled(&self, now: MonotonicTime) -> bool {
         self.found.is_some_and(|found| now.since(found) > SETTLED_AFTER)
     }
 
+    /// Adds to this outage whatever the gateway's counters have gained between `before` and `now`.
     fn count(&mut self, now: TradeCounts, before: TradeCounts) {
         self.counts.resent += now.resent - before.resent;
         self.counts.replayed += now.replayed - before.replayed;
@@ -63,7 +65,7 @@ impl Outage {
     }
 }
 
-/// What an event shows about the leader.
+/// The sign of life that an event of the gateway gives from the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     None,
@@ -73,6 +75,7 @@ pub enum Signal {
     Answer,
 }
 
+/// The last outages, and what must be remembered about the current leader to describe the next one.
 #[derive(Debug, Default)]
 pub struct Outages {
     newest: VecDeque<Outage>,
@@ -88,8 +91,9 @@ impl Outages {
         self.newest.iter()
     }
 
-    /// Handles the state after an event. `waiting_since` returns the arrival of the oldest unanswered trade. Returns
-    /// whether anything changed.
+    /// Updates the record after each event of the gateway. `leader` and `counts` are the gateway's state after that
+    /// event, and `waiting_since` returns the arrival of the oldest unanswered trade. Returns whether the leader or an
+    /// outage has changed.
     pub fn observe(
         &mut self,
         now: MonotonicTime,
@@ -120,6 +124,7 @@ impl Outages {
         is_change || is_updated
     }
 
+    /// Records a new outage, because the gateway no longer sends to the leader `lost`.
     fn begin(&mut self, lost: ReplicaId, now: MonotonicTime) {
         if self.newest.len() == OUTAGES_MAX {
             self.newest.pop_front();
@@ -138,6 +143,8 @@ impl Outages {
     }
 }
 
+/// Adds what one event has shown to the newest outage: retried trades, the new leader, or its first answer. Returns
+/// whether the outage has changed.
 fn update(
     outage: &mut Outage,
     now: MonotonicTime,

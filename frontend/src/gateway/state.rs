@@ -39,17 +39,18 @@ pub enum GatewayEffect {
     Queries(Output<Query>),
 }
 
+/// The gateway's state machine: the current leader, and the queues of operations and queries.
 #[derive(Debug)]
 pub struct GatewayState {
     leader: Result<Route, ApiError>,
     operations: Batcher<Operation>,
-    /// Apart from the operations, so that reads do not wait for an fsync.
+    /// Queries have a queue of their own, so that reads do not wait for the fsync of trades.
     queries: Batcher<Query>,
     last_call: CallId,
 }
 
 impl GatewayState {
-    /// `trade_deadline` is how long a trade is retried.
+    /// Creates the state of a gateway that knows no leader yet. `trade_deadline` is how long a trade is retried.
     pub fn new(trade_deadline: Duration) -> Self {
         Self {
             leader: Err(ApiError::new(ErrorKind::NoLeader, "no replica has responded yet; try again")),
@@ -106,7 +107,7 @@ impl GatewayState {
         self.operations.has(call) || self.queries.has(call)
     }
 
-    /// Counters since the start.
+    /// The counts of retried, replayed and expired trades since the start.
     pub fn counts(&self) -> TradeCounts {
         self.operations.counts()
     }

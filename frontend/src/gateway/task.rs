@@ -40,9 +40,11 @@ const IDLE_SLEEP: Duration = Duration::from_secs(1);
 
 type QueryLinks = Arc<Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>>;
 type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
+/// A client's request on its way to the task: its items, and where the response goes.
 pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
 
-/// The queues of the task. They are bounded by the gateway's places.
+/// The channels through which requests reach the task. They need no limit of their own, because each request holds
+/// places in the gateway's bounded pool.
 #[derive(Clone)]
 pub(super) struct Inboxes {
     pub(super) operations: mpsc::UnboundedSender<Submission<Operation>>,
@@ -105,7 +107,8 @@ impl SentItem for Query {
     }
 }
 
-/// Queries have a link of their own, so that a large page does not delay trades, nor a large batch reads.
+/// Keeps a second link to the replica `id` open, for queries only. On a shared link, a large page of orders would delay
+/// trades, and a large batch of trades would delay reads.
 async fn keep_query_link(replicas: Arc<Replicas>, links: QueryLinks, id: ReplicaId, mut dialer: Dialer) -> Infallible {
     let cluster = replicas.joined().await;
     loop {
@@ -131,7 +134,7 @@ pub(super) struct PendingResponse<I: Item> {
 }
 
 impl<I: Item> PendingResponse<I> {
-    /// For the current request.
+    /// Creates the record for the request that the current task serves. The response will be sent to `reply`.
     pub(super) fn new(reply: Reply<Vec<I::Response>>, places: Share) -> Self {
         let context = RequestContext::current();
         Self { arrived: Instant::now(), context, shared: None, attempts: 0, reply, _places: places }
@@ -183,7 +186,7 @@ fn end_call(span: Option<Span>, leader: ReplicaId, shared: Option<&RequestContex
 }
 
 struct GatewayMetrics {
-    /// Divide by `sent_requests` for the average number of trades in a call.
+    /// The number of trades sent. Divided by `sent_requests`, it gives the average number of trades in a call.
     sent_trades: Counter,
     sent_requests: Counter,
     queue: Histogram,
@@ -192,12 +195,13 @@ struct GatewayMetrics {
     new_leaders: Counter,
 }
 
+/// The task that does the I/O for the gateway's state machine.
 pub(super) struct GatewayTask {
     machine: GatewayState,
     replicas: Arc<Replicas>,
     query_links: QueryLinks,
     clock: Clock,
-    /// Bounded by the places that they hold.
+    /// The requests that wait for a response. Each holds places in the gateway's pool, which bounds their number.
     pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
     next_work: WorkId,
@@ -232,7 +236,8 @@ impl GatewayTask {
         }
     }
 
-    /// Returns the queues, and the work for the task's task, which never ends.
+    /// Returns the channels for new requests, and the future that runs the gateway. The caller must spawn that future,
+    /// which never ends.
     pub(super) fn start(mut self) -> (Inboxes, impl Future<Output = ()>) {
         let (operations, mut new_operations) = mpsc::unbounded_channel();
         let (queries, mut new_queries) = mpsc::unbounded_channel();
@@ -261,6 +266,7 @@ impl GatewayTask {
         (Inboxes { operations, queries }, work)
     }
 
+    /// Passes one event to the state machine, updates the metrics and the outages, and performs the resulting effects.
     fn step(&mut self, event: GatewayEvent) {
         let signal = self.signal(&event);
         let before = self.machine.leader();
@@ -286,6 +292,8 @@ impl GatewayTask {
         }
     }
 
+    /// Gives each new request an ID and remembers where its response goes. Returns the event that tells the state
+    /// machine of these requests.
     fn accept<I: SentItem>(&mut self, arrivals: &mut Vec<Submission<I>>) -> GatewayEvent {
         let mut works = Vec::with_capacity(arrivals.len());
         for (items, pending) in arrivals.drain(..) {
@@ -297,6 +305,7 @@ impl GatewayTask {
         I::EVENT(Input::Arrived(works))
     }
 
+    /// Does what the state machine has asked for: responds to a client, or starts a call to the leader.
     fn perform<I: SentItem>(&mut self, output: Output<I>) {
         match output {
             Output::Respond { id, result } => {
@@ -335,7 +344,8 @@ impl GatewayTask {
         }
     }
 
-    /// Creates the context of a call with these requests, and a span if one of them is traced.
+    /// Creates the request context for a call that combines the requests `works`, and a span if one of them is traced.
+    /// Also counts the attempt for each of these requests.
     fn share<I: SentItem>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
         let pending = I::pending(self);
         let context_of = |work: &WorkId| pending.get(work).and_then(|pending| pending.context.as_ref());
@@ -363,6 +373,7 @@ impl GatewayTask {
         (shared, span)
     }
 
+    /// Returns whether an event is a sign of life from the current leader, for the record of outages.
     fn signal(&self, event: &GatewayEvent) -> Signal {
         match event {
             // A late response of an old leader says nothing about the current one.
@@ -378,6 +389,7 @@ impl GatewayTask {
     }
 }
 
+/// Returns the leader and its term according to the directory, or the error that says why there is none.
 fn route(directory: &Directory) -> Result<Route, ApiError> {
     match directory.leader() {
         Some((replica, report)) => Ok(Route { replica, term: report.term }),

@@ -13,7 +13,7 @@ use bazaar_protocol::ErrorKind;
 use bazaar_server::ApiFailure;
 use utoipa_swagger_ui::{Config, serve};
 
-/// Swagger UI needs inline styles, and images in its style sheet.
+/// The content security policy of these pages. Swagger UI needs inline styles, and images in its style sheet.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -29,6 +29,7 @@ pub(super) fn routes() -> Router {
         .route("/docs/{*file}", get(file))
 }
 
+/// Responds with one file of Swagger UI. An empty `path` stands for its main page.
 fn file(path: &str, config: &Arc<Config<'static>>) -> Result<Response, ApiFailure> {
     let file = serve(path, Arc::clone(config));
     let file = file.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;

@@ -72,7 +72,7 @@ pub(crate) async fn flat_stock(
     }
 }
 
-/// A response in the legacy form. It has no newline at the end, because it never had one.
+/// Builds a JSON response without a newline at the end, because legacy clients compare the bytes of the body.
 fn exact<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, serde_json::to_vec(body).expect("every response can be serialized"))
 }
@@ -88,7 +88,7 @@ pub(crate) struct LookupQuery {
     consistency: ConsistencyQuery,
 }
 
-/// `GET /lookup?stock=X`
+/// Handles `GET /lookup?stock=X`, the legacy path of a lookup. The response has the current form.
 pub(crate) async fn lookup(
     State(app): State<Arc<App>>,
     Query(query): Query<LookupQuery>,
@@ -108,7 +108,8 @@ struct LegacyTradeBody {
     account: Option<AccountId>,
 }
 
-/// Some existing clients send what their user has typed, as a string.
+/// Reads a quantity that is a JSON number or a string of digits. Some existing clients send what their user has typed,
+/// as a string.
 fn quantity_with_or_without_quotes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Quantity, D::Error> {
     let sent = match Value::deserialize(deserializer)? {
         Value::String(text) => text.parse::<u64>().map_or(Value::String(text), Value::from),
@@ -117,11 +118,12 @@ fn quantity_with_or_without_quotes<'de, D: Deserializer<'de>>(deserializer: D) -
     Quantity::deserialize(sent).map_err(de::Error::custom)
 }
 
-/// Existing clients write `Buy` and `Sell`, and compare that with what they read back.
+/// The side of a trade, with the client's spelling of it. Existing clients write `Buy` and `Sell`, and expect the same
+/// spelling when they read the order back.
 #[derive(Debug)]
 struct SpelledSide {
     side: Side,
-    /// `None` if it is our spelling.
+    /// The text that the client has sent, or `None` if it was all lower case.
     spelling: Option<Box<str>>,
 }
 
@@ -178,6 +180,7 @@ pub(super) async fn trade_json(app: &App, head: &WriteHead, body: Result<LegacyT
     }
 }
 
+/// Builds the legacy response to a failed trade, which has the order number -1 and a message.
 fn trade_failure(error: &ApiError) -> Response {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let message = match error.kind {
@@ -201,7 +204,7 @@ struct TradeForm {
     account: Option<AccountId>,
 }
 
-/// `POST /order` with a form.
+/// Handles `POST /order`, the legacy trade whose body is an HTML form.
 pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.trade);
     writes::handle(request, IfMatch::Allowed, async |head, request| {
@@ -211,6 +214,7 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
     .await
 }
 
+/// Reads a trade from a URL-encoded form, with the usual limits on the size and the time of a body.
 async fn read_form(request: Request) -> Result<LegacyTrade, ApiFailure> {
     const FORM: &str = "application/x-www-form-urlencoded";
     accept_media_type(request.headers(), FORM)?;
@@ -232,7 +236,7 @@ struct LegacyOrder {
     quantity: Quantity,
 }
 
-/// `GET /orders?order_no=7`
+/// Responds to `GET /orders?order_no=7` with that order, under the legacy names of its fields.
 pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
     let order = match reader.order(number).await {
         Err(ApiFailure(error)) if error.kind == ErrorKind::OrderNotFound => return Ok(not_found("order not found")),
@@ -252,7 +256,7 @@ pub(crate) struct OrderQuery {
     order_number: String,
 }
 
-/// `GET /order?order_number=7`
+/// Handles `GET /order?order_number=7`, the legacy path of an order read. The response has the current form.
 pub(crate) async fn order(
     State(app): State<Arc<App>>,
     sender: Sender,

@@ -1,4 +1,40 @@
-//! The routes of all three listeners, and the code that their handlers share.
+//! The routes of the frontend's three listeners, and the code that their handlers share.
+//!
+//! The *public* listener serves clients. On the *internal* one, operators remove stocks from the cache. The *admin*
+//! listener serves metrics. A handler only translates between HTTP and the other modules: the leader decides every
+//! trade, and `lookup` decides where a stock is read.
+//!
+//! | files | routes |
+//! |---|---|
+//! | `stocks.rs` | Lookups, lists and changes of stocks. |
+//! | `trades.rs`, `baskets.rs` | Trades, batches, returns, baskets and holds. `writes.rs` has their common steps. |
+//! | `orders.rs`, `events.rs`, `accounts.rs`, `stream.rs` | Reads from the leader, and streams. |
+//! | `forms.rs`, `legacy.rs` | The older forms of requests, which existing clients still send. |
+//! | `probes.rs`, `docs.rs`, `internal.rs` | Readiness, the API reference, and the internal listener. |
+//!
+//! `policy.rs` says which permission each public request needs. `versions.rs` handles versions and order numbers from
+//! before a restore.
+//!
+//! # Invariants
+//!
+//! - Every write has an idempotency key. If the client sends none with a single write, the frontend generates one and
+//!   returns it.
+//! - A write that has no result fails with an outcome: not applied, or unknown.
+//! - An order or a basket of an account that the sender may not see is reported as not found.
+//! - A handler reserves memory before it reads or builds a large body, and holds it until the response is sent.
+//!
+//! # Example: `POST /orders`
+//!
+//! ```text
+//! policy::permission   the token needs the scope 'trade'
+//! writes::handle       reads the idempotency key, or generates one
+//! forms::trade         parses the body, in the current form or else in the legacy one
+//! trades::execute      makes an operation of it, for the account of the token
+//! writes::decide       sends the operation through the gateway, and gets the leader's decision
+//! trades::execute      turns the decision into an order or a rejection
+//! ```
+//!
+//! Begin with `public_routes` in this file, and then read `writes.rs`.
 
 mod accounts;
 mod baskets;
@@ -74,11 +110,11 @@ pub(crate) struct App {
     pub(crate) streams: Arc<Streams>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,
-    /// For batches of trades, and baskets.
+    /// Limits the memory for batches of trades, and for writes of baskets.
     pub(crate) batches: BodyMemory,
-    /// For pages of orders, holds and positions.
+    /// Limits the memory for reads that return a page or a basket.
     pub(crate) pages: BodyMemory,
-    /// For lists of all stocks.
+    /// Limits the memory for lists of all stocks.
     pub(crate) lists: BodyMemory,
     /// The size of the last list of stocks, as an estimate for the next one.
     pub(crate) list_bytes: AtomicUsize,
@@ -179,6 +215,8 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router) -> HttpServi
     HttpService::public(routes, policy::Policy::new(app.auth.clone()))
 }
 
+/// Returns the routes of the internal listener, which remove a stock from the cache. With TLS, only the catalog and
+/// operators may do that.
 pub(crate) fn internal_routes(app: Arc<App>, tls: &Tls) -> Routes {
     let single = OpenApiRouter::default().routes(routes!(internal::drop_one)).route("/rm", get(legacy::remove));
     let single = tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), single);
@@ -187,6 +225,7 @@ pub(crate) fn internal_routes(app: Arc<App>, tls: &Tls) -> Routes {
     openapi::finish(routes.merge(liveness()), "Stock bazaar: frontend, internal", about)
 }
 
+/// Returns the routes of the admin listener: metrics and probes.
 pub(crate) fn admin_routes(app: Arc<App>) -> Routes {
     let routes = OpenApiRouter::default().routes(routes!(probes::readyz)).with_state(Arc::clone(&app));
     let update_gauges = move || {
@@ -197,6 +236,7 @@ pub(crate) fn admin_routes(app: Arc<App>) -> Routes {
     openapi::finish(routes, "Stock bazaar: frontend, admin", "Metrics and probes of this frontend.")
 }
 
+/// Builds a response with `body` as one line of JSON.
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, json_line(body))
 }
@@ -206,6 +246,7 @@ fn large_json<T: Serialize>(memory: Share, body: &T) -> Response {
     json_bytes(StatusCode::OK, memory.until_sent(json_line(body)))
 }
 
+/// Builds a response from a body that is already JSON.
 pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
@@ -214,7 +255,7 @@ pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response 
     response
 }
 
-/// Marks a response as possibly old.
+/// If `is_stale`, adds the header `X-Consistency: stale`, which tells the client that the value may be old.
 pub(crate) fn mark_if_stale(response: &mut Response, is_stale: bool) {
     if is_stale {
         response.headers_mut().insert(headers::CONSISTENCY, HeaderValue::from_static("stale"));
@@ -226,6 +267,7 @@ pub(crate) fn path_text(path: Result<Path<String>, PathRejection>) -> Result<Str
     path.map(|Path(text)| text).map_err(|error| ApiFailure::invalid(format!("invalid path: {}", error.body_text())))
 }
 
+/// Returns the only parameter of a path as a stock name. Fails if the name is invalid.
 pub(crate) fn path_stock(path: Result<Path<String>, PathRejection>) -> Result<StockName, ApiFailure> {
     Ok(StockName::new(&path_text(path)?)?)
 }

@@ -58,6 +58,7 @@ pub(super) async fn one(
     serve_order(&app, &path_text(path)?, &sender, &headers).await
 }
 
+/// Reads the order with this `number` from the leader, and responds with it as `sender` may see it.
 pub(super) async fn serve_order(
     app: &App,
     number: &str,
@@ -69,7 +70,8 @@ pub(super) async fn serve_order(
     Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, sender.scope()) })))
 }
 
-/// Reads for one client. An order or a basket that the sender may not see is not found.
+/// Reads from the leader on behalf of one client. An order or a basket that the sender may not see is reported as not
+/// found.
 pub(super) struct Reader<'a> {
     app: &'a App,
     sender: &'a Sender,
@@ -78,15 +80,19 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Creates a reader for a request. If the request has the header `X-Cluster-Id`, reads fail in any other cluster.
     pub(super) fn new(app: &'a App, sender: &'a Sender, headers: &HeaderMap) -> Result<Self, ApiFailure> {
         Ok(Self { app, sender, named: named_cluster(headers)? })
     }
 
-    /// For keys and basket ids, which keep their meaning after a restore.
+    /// Creates a reader that does not check the cluster. Use it for idempotency keys and basket ids, which keep their
+    /// meaning after a restore.
     pub(super) fn of_any_cluster(app: &'a App, sender: &'a Sender) -> Self {
         Self { app, sender, named: None }
     }
 
+    /// Reads one order. `number` is the text that the client has sent.
+    ///
     /// # Errors
     /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
     pub(super) async fn order(&self, number: &str) -> Result<ReadOrder, ApiFailure> {
@@ -96,6 +102,8 @@ impl<'a> Reader<'a> {
         visible.ok_or_else(|| ApiFailure::new(ErrorKind::OrderNotFound, "order not found"))
     }
 
+    /// Reads one basket as it is now.
+    ///
     /// # Errors
     /// `basket_not_found`, or the error of the request to the leader.
     pub(super) async fn basket(&self, id: u64) -> Result<Basket, ApiFailure> {
@@ -103,12 +111,15 @@ impl<'a> Reader<'a> {
         visible.ok_or_else(|| ApiFailure::new(ErrorKind::BasketNotFound, "basket not found"))
     }
 
-    /// For a key whose outcome is [`Outcome::BasketRejected`].
+    /// Reads which lines of a basket were rejected, and why. The stored outcome of `key` must be
+    /// [`Outcome::BasketRejected`].
     pub(super) async fn rejected_lines(&self, key: IdempotencyKey) -> Result<RejectedLines, ApiFailure> {
         let lines = self.read(RejectedLinesOf(key)).await?;
         lines.ok_or_else(|| ApiFailure::new(ErrorKind::Internal, "the leader lacks the lines of a rejected basket"))
     }
 
+    /// Sends a query to the leader. Fails with `wrong_cluster` if the client expects another cluster, where the same
+    /// numbers mean other orders.
     pub(super) async fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiFailure> {
         let result = self.app.gateway.query(query).await?;
         if let Some(named) = &self.named
@@ -123,7 +134,7 @@ impl<'a> Reader<'a> {
         Ok(result)
     }
 
-    /// Names the cluster in a response.
+    /// Adds the header `X-Cluster-Id` with the cluster of this frontend.
     pub(super) fn add_cluster_header(&self, response: Response) -> Response {
         add_cluster_header(response, self.app.gateway.cluster().as_deref())
     }
@@ -181,7 +192,7 @@ pub(super) struct PageQuery {
     account: Option<AccountId>,
 }
 
-/// `GET /orders`
+/// Responds to `GET /orders` with one page of the orders that the sender may see.
 pub(super) async fn page(reader: Reader<'_>, query: PageQuery) -> Result<Response, ApiFailure> {
     let Reader { app, sender, .. } = reader;
     let _timer = Timer::start(&app.timings.order_page);
@@ -202,9 +213,11 @@ pub(super) async fn page(reader: Reader<'_>, query: PageQuery) -> Result<Respons
     Ok(reader.add_cluster_header(response))
 }
 
+/// Finds one page of orders. A page that is filtered or begins with the newest order comes from the leader's index of
+/// orders, if that is usable. Any other page is scanned.
 async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
     let is_filtered = wanted.name.is_some() || wanted.account != AccountFilter::Any;
-    // Without a result, the leader's index is far behind.
+    // The leader returns no result if its index of orders is far behind. We then scan instead.
     if (is_filtered || wanted.newest_first)
         && let Some(found) = reader.read(wanted.clone()).await?
     {
@@ -213,7 +226,8 @@ async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, A
     scan(reader, wanted, if is_filtered { PAGE_ORDERS_MAX } else { wanted.limit }).await
 }
 
-/// Makes a page without the index, from the next `count` orders.
+/// Builds a page without the leader's index: reads the next `count` orders and filters them here. The page can
+/// therefore be short or empty although more orders match.
 async fn scan(reader: &Reader<'_>, wanted: &FindOrders, count: usize) -> Result<FoundOrders, ApiFailure> {
     let mut after = wanted.after;
     let last = wanted.before.saturating_sub(1);

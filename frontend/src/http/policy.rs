@@ -15,9 +15,10 @@ use metrics::Counter;
 
 use crate::metrics::{FAILURES, RESPONSES};
 
-/// Below these paths, a slash at the end has a meaning: it may belong to a key or a name.
+/// Paths that continue with a key or a name. A slash at their end is kept, because it may be part of that key or name.
 const FREE_PATHS: [&str; 2] = ["/orders/by-key/", "/stocks/"];
 
+/// What the public listener does for every request: it corrects the path, checks the token, and counts the response.
 pub(super) struct Policy {
     auth: Auth,
     /// One counter per status class, from 2xx to 5xx.
@@ -60,7 +61,7 @@ impl PublicPolicy for Policy {
     }
 }
 
-/// The permission that a public request needs if tokens are on.
+/// Returns the permission that a public request needs if tokens are on, or `None` if the request needs no token.
 fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
     match (request.method(), request.uri().path()) {
         (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,

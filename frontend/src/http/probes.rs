@@ -25,12 +25,14 @@ use utoipa::IntoParams;
 use super::{App, LEADER_ERRORS, Timer, json};
 use crate::lookup::fallback;
 
-/// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
-/// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
+/// How long `/readyz` waits for a leader before it fails, in a frontend that has been ready before. A busy leader can
+/// miss a health check, and load balancers would then drop all frontends at once. The wait is shorter than their usual
+/// timeout of one second.
 const LEADER_PATIENCE: Duration = Duration::from_millis(500);
 /// How long a new frontend waits for the catalog before it is ready without one.
 const CATALOG_PATIENCE: Duration = Duration::from_secs(3);
-/// Enough for a new connection, which takes three round trips.
+/// The time limit for testing whether a replica is reachable. It is enough for a new connection, which takes three
+/// round trips.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Show the leader
@@ -75,6 +77,7 @@ impl ReplicaLinks {
         Self { caller, urls }
     }
 
+    /// Fails unless the replica `id` answers a request for its health.
     async fn check(&self, id: ReplicaId) -> Result<(), ApiFailure> {
         let Some(url) = self.urls.get(&id) else {
             return Err(ApiFailure::new(
@@ -128,6 +131,8 @@ pub(crate) async fn readyz(
     Ok("ready\n")
 }
 
+/// Checks that a newly started frontend can answer lookups. Normally the catalog must be ready, and must have answered
+/// the cache's request for a lease. After [`CATALOG_PATIENCE`], it is enough that the leader has stocks.
 async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
     // The catalog may be down or slow for long. A new cluster has no stocks until the catalog has listed them.
     let first = StocksFrom { from: Bound::Unbounded, limit: 1 };

@@ -35,7 +35,7 @@ use crate::lookup::{LookupResult, catalog_client::Consistency};
 const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
 const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
 
-/// A stock in JSON, with the longest name and numbers.
+/// The size of one stock in JSON, with the longest name and the largest numbers.
 const STOCK_BYTES_MAX: usize = 368;
 
 pub(super) const LOOKUP_ERRORS: [ErrorKind; 3] =
@@ -47,6 +47,7 @@ pub(crate) struct ConsistencyQuery {
 }
 
 impl ConsistencyQuery {
+    /// Parses the parameter `consistency`. Without it, a lookup must be current.
     pub(crate) fn read(&self) -> Result<Consistency, ApiFailure> {
         match self.consistency.as_deref() {
             None => Ok(Consistency::Current),
@@ -95,6 +96,7 @@ pub(super) async fn one(
     serve_stock(&app, name, consistency, request.headers()).await
 }
 
+/// Looks up a stock, and responds with it, or with 304 if the client already has this version.
 pub(crate) async fn serve_stock(
     app: &App,
     name: StockName,
@@ -113,6 +115,9 @@ pub(crate) async fn serve_stock(
     }
 }
 
+/// Finds a stock in the cache, or else asks the catalog or the leader. A lookup with `consistency=stale` skips the
+/// cache.
+///
 /// # Errors
 /// `stock_not_found`, or the reason why neither the catalog nor the order leader can respond.
 pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
@@ -156,7 +161,7 @@ fn matches_etag(tags: &HeaderValue, etag: &HeaderValue) -> bool {
     })
 }
 
-/// `GET /stocks`
+/// Responds to `GET /stocks` with one page of stocks, or with all of them if the query asks for no page.
 pub(super) async fn list(app: &App, query: StockPageQuery, consistency: Consistency) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.list);
     let page = query.page()?;

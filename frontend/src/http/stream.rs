@@ -93,6 +93,8 @@ pub(super) async fn events(
     respond(&app, View::Events, sender, query, &headers).await
 }
 
+/// Opens a stream of orders or events for a client. The stream begins after the id in the header `Last-Event-ID`, or
+/// else after the one in the parameter `after`. With neither, only new events are sent.
 async fn respond(
     app: &App,
     view: View,
@@ -112,6 +114,8 @@ async fn respond(
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }
 
+/// Parses the position at which a stream begins, such as `7` or `7@bazaar-1`. `source` names the header or parameter in
+/// an error.
 fn cursor(source: &str, text: &str) -> Result<ClusterNumber, ApiFailure> {
     text.parse()
         .map_err(|_| ApiFailure::invalid(format!("invalid {source}: expected the id of an event or an order number")))

@@ -63,12 +63,15 @@ pub(super) async fn execute(
     Ok(head.add_result_headers(app, render(order), decision.is_replay()))
 }
 
-/// An order as the request that has made it sees it.
+/// Returns an order in the form for the response to the write that has created it, which also has the field
+/// `transaction_number`.
 fn new_order_view(head: &WriteHead, order: &ReadOrder) -> OrderView {
     OrderView { transaction_number: Some(order.number), ..OrderView::seen_by(order, head.sender.scope()) }
 }
 
-/// The order of an accepted request. Reads it by its key, because a restore can give its number to another order.
+/// Reads the order that an accepted write has created. It is found by the write's key, because after a restore its
+/// number could belong to another order. If the read fails, the error has an unknown outcome, so that the client
+/// retries.
 async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderView, ApiError> {
     let error = match app.gateway.query(OutcomeByKey(head.scoped_key())).await {
         // The token was bound to another account after the first attempt.
@@ -82,6 +85,7 @@ async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderVie
     Err(head.undecided(unreadable(&format!("order {number}"), error)))
 }
 
+/// Builds the response to a trade in the current form: the order, or the error.
 pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
     match order {
         Ok(order) => json(StatusCode::OK, &Data { data: order }),
@@ -112,6 +116,7 @@ pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Resp
     trade_batch(&app, request).await.map_err(|failure| failure.undecided(true)).into_response()
 }
 
+/// Reads and checks a batch of trades, sends it to the leader, and responds with one result for each trade.
 async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure> {
     let sender = Sender::of(request.extensions())?;
     reject_if_match(request.headers())?;

@@ -1,4 +1,8 @@
-//! Keeps a version or an order number of one cluster from matching in another (ADR 0016).
+//! Keeps a stock version or an order number of one cluster from matching in another (ADR 0016).
+//!
+//! A cluster that is restored from a backup issues the numbers after that backup a second time. A client may still hold
+//! version 12 from the old cluster, while version 12 in the new one has another price. Such a trade must be rejected,
+//! unless it only repeats a trade that the backup contains.
 
 use std::sync::Arc;
 
@@ -19,7 +23,8 @@ use crate::gateway::Gateway;
 /// Keys of one batch that are looked up at the same time.
 const KEY_READS_MAX: usize = 64;
 
-/// The result of a trade that has required this version.
+/// Converts the leader's decision about a trade to its receipt or its error. If the trade was rejected because its
+/// `required_version` came from another cluster, the error explains that.
 pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Result<TradeReceipt, ApiError> {
     let (_, mut result) = trade_result(decision);
     if let Err(error) = &mut result
@@ -34,7 +39,9 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
     result
 }
 
-/// Makes trades fail that require a version of another cluster. `named` is the cluster from which the client has them.
+/// Makes sure that the leader rejects trades whose required stock version may come from another cluster. `named` is the
+/// cluster that the client has named. If it has named none, its versions count only in a cluster that was never
+/// restored.
 pub(super) async fn void_foreign_versions(
     gateway: &Gateway,
     trades: &mut [Trade],
@@ -49,8 +56,9 @@ pub(super) async fn void_foreign_versions(
     Ok(())
 }
 
-/// Makes the leader reject a trade that requires a version of another cluster, and store that under its key. But a trade
-/// that was decided before the backup stays as it is: its retry must get the first result, or the client would buy again.
+/// Replaces the required version of a trade with one that no stock has, so that the leader rejects the trade and stores
+/// that result under its key. A trade that was already decided before the backup stays unchanged: its retry must get
+/// the first result, or the client would buy again.
 async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiError> {
     if trade.stock_version.is_some() {
         match gateway.query(OutcomeByKey(trade.key.clone())).await? {
@@ -61,7 +69,8 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Rejects the return of another cluster's order. `named` is the cluster of its number; none means the current one.
+/// Fails if a return refers to an order number of another cluster. `named` is the cluster that the client has named;
+/// `None` means the current one.
 pub(super) async fn check_return(gateway: &Gateway, request: &Return, named: Option<Arc<str>>) -> Result<(), ApiError> {
     // If the backup contains the key, the request goes on: the leader only repeats the first result.
     if let Some(named) = named

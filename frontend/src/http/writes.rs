@@ -32,8 +32,9 @@ pub(super) enum IfMatch {
     Rejected,
 }
 
-/// Handles a write with one idempotency key. `respond` fails if it has no result for the client. The leader's rejections
-/// are results, so it returns them as responses.
+/// Runs the steps that all writes with one idempotency key share. It reads the headers, calls `respond` with them, and
+/// adds the key to the response. `respond` returns a rejection by the leader as an ordinary response. It fails only if
+/// it has no result, and that error then gets an outcome.
 pub(super) async fn handle<F: Future<Output = Result<Response, ApiFailure>>>(
     request: Request,
     if_match: IfMatch,
@@ -69,11 +70,11 @@ pub(super) async fn decide_all(app: &App, operations: Vec<Operation>) -> Result<
 /// What the headers of a write say.
 #[derive(Clone)]
 pub(super) struct WriteHead {
-    /// As the client knows it.
+    /// The idempotency key as the client sees it, without the name of its token.
     key: IdempotencyKey,
     pub(super) sender: Sender,
     is_generated: bool,
-    /// From `If-Match`.
+    /// The stock version that the header `If-Match` requires.
     pub(super) required_version: Option<ClusterNumber>,
 }
 
@@ -93,6 +94,7 @@ impl WriteHead {
         Self { key, sender: Sender::Anonymous, is_generated: false, required_version: None }
     }
 
+    /// Creates the head for a request without a key, with a newly generated one.
     fn fresh() -> Self {
         let mut buffer = Uuid::encode_buffer();
         let text = Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
@@ -100,12 +102,14 @@ impl WriteHead {
         Self { is_generated: true, ..Self::given(key) }
     }
 
-    /// The response to a request that has no result.
+    /// Builds the error response for a write that has no result from the leader.
     fn reject(&self, failure: ApiFailure) -> Response {
         ApiFailure(self.undecided(failure.0)).into_response()
     }
 
-    /// The error for a write whose result the client does not get.
+    /// Adds the outcome to the error of a write that has no result. With the client's own key, the outcome is always
+    /// unknown, because an earlier attempt may have succeeded. If the key was generated and the outcome is unknown, the
+    /// message names the key, so that the client can retry.
     pub(super) fn undecided(&self, error: ApiError) -> ApiError {
         let mut error = error.undecided(!self.is_generated);
         if self.is_generated && error.outcome == Some(CommitStatus::Unknown) {
@@ -115,6 +119,8 @@ impl WriteHead {
         error
     }
 
+    /// The idempotency key as the leader stores it: combined with the name of the sender's token, so that the keys of
+    /// two clients never collide.
     pub(super) fn scoped_key(&self) -> IdempotencyKey {
         self.key.scoped(self.sender.scope())
     }
@@ -154,7 +160,9 @@ pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Opt
     prices.into_iter().flatten().try_for_each(|_| sender.require_manager("the field price"))
 }
 
-/// The error for an accepted request whose `result` cannot be read. The client gets it if it sends the request again.
+/// Builds the error for a write that was accepted, but whose result could not be read afterwards. `result` names that
+/// result, such as "order 7". The outcome is reported as unknown, so that the client sends the request again and gets
+/// the result then.
 pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
     if error.code == StatusCode::SERVICE_UNAVAILABLE {
         // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
@@ -163,12 +171,14 @@ pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
     error.with_outcome(CommitStatus::Unknown)
 }
 
-/// The size that a body can have. Reserve it before the body is read, so that a request costs nothing while it waits.
+/// Returns how large the body of a request can be: its `Content-Length`, or `bytes_max` if that is missing or larger.
+/// Reserve this much memory before reading the body, so that a waiting request costs nothing.
 pub(super) fn announced_bytes(request: &Request, bytes_max: usize) -> usize {
     let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
     announced.unwrap_or(usize::MAX).min(bytes_max)
 }
 
+/// Reads and parses a JSON object of at most `MAX` bytes. A large one is parsed on another thread.
 pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: usize>(
     request: Request,
 ) -> Result<T, ApiFailure> {
@@ -186,6 +196,7 @@ pub(super) async fn read_optional<T: DeserializeOwned + Default, const MAX: usiz
     if bytes.trim_ascii().is_empty() { Ok(T::default()) } else { media_type.and_then(|()| parse_object(&bytes)) }
 }
 
+/// Checks that the media type is JSON, and reads a body of at most `MAX` bytes without parsing it.
 pub(super) async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {
     accept_media_type(request.headers(), "application/json")?;
     Ok(Payload::<MAX>::from_request(request, &()).await?.0)

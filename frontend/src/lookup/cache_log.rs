@@ -11,6 +11,7 @@ const QUEUED_LINES_MAX: usize = 1_024;
 /// The log is for watching a small cache. With all names of a large one, each change would take milliseconds.
 const LINE_NAMES_MAX: usize = 100;
 
+/// The handle through which lines are queued for the cache log. A task of its own writes them.
 #[derive(Debug, Clone)]
 pub(crate) struct CacheLog {
     lines: mpsc::Sender<Vec<StockName>>,
@@ -30,6 +31,7 @@ impl CacheLog {
         Ok(Self { lines })
     }
 
+    /// Queues a line with the first of these names. If the queue is full, the line is dropped and counted.
     pub(crate) fn append(&self, names: impl Iterator<Item = StockName>) {
         let queued = self.lines.try_send(names.take(LINE_NAMES_MAX).collect());
         if queued.is_err() {
@@ -38,6 +40,7 @@ impl CacheLog {
     }
 }
 
+/// Appends the queued lines to the file, until all handles are dropped.
 async fn write_lines(mut file: File, mut queued: mpsc::Receiver<Vec<StockName>>) {
     let mut batch = Vec::new();
     while queued.recv_many(&mut batch, QUEUED_LINES_MAX).await > 0 {

@@ -30,13 +30,16 @@ use crate::lookup::{cache::StockResponse, routing::Routing};
 
 /// The longest wait for the next part of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// Enough for the three round trips of a request on a new connection with TLS.
+/// The time limit for asking the catalog whether it is ready. It is enough for the three round trips of a request on a
+/// new connection with TLS.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Further lookups go to the leader.
+/// How many lookups may wait to be sent to the catalog. Further lookups go to the leader.
 const QUEUED_FETCHES_MAX: usize = 32_768;
-/// Each request needs a connection. Without a limit, lists could take all that the catalog accepts.
+/// The most HTTP requests to the catalog at the same time. Each needs a connection, and without a limit, lists could
+/// take all connections that the catalog accepts.
 const CONCURRENT_REQUESTS_MAX: usize = 256;
 
+/// How fresh the result of a lookup must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
     /// Linearizable: includes every trade that was answered before the lookup.
@@ -45,7 +48,7 @@ pub(crate) enum Consistency {
     Stale,
 }
 
-/// A lookup that waits for the connection. Dropping it fails the lookup.
+/// A lookup that waits to be sent over the link to the catalog, or for the response. Dropping it fails the lookup.
 #[derive(Debug)]
 pub(crate) struct QueuedFetch {
     pub(crate) fetch: Fetch,
@@ -64,6 +67,7 @@ pub(crate) struct ListResponse {
     pub(crate) stale: bool,
 }
 
+/// Reads stocks from the catalog. Clones share the queue of lookups and the limit on requests.
 #[derive(Debug, Clone)]
 pub(crate) struct CatalogClient {
     caller: Caller,
@@ -76,7 +80,8 @@ pub(crate) struct CatalogClient {
 }
 
 impl CatalogClient {
-    /// Also returns the lookups that the connection must send.
+    /// Creates the client, and returns it with the queue of lookups that the task of the link must send. `patience` is
+    /// how long a lookup waits for its first source before it asks the other one too.
     pub(crate) fn new(
         caller: Caller,
         address: Address,
@@ -89,6 +94,7 @@ impl CatalogClient {
         (Self { caller, address, requests, fetches, routing, fallback }, queue)
     }
 
+    /// Locks the record of how quickly the catalog and the leader respond.
     pub(crate) fn routing(&self) -> MutexGuard<'_, Routing> {
         self.routing.lock()
     }
@@ -98,7 +104,7 @@ impl CatalogClient {
         consistency == Consistency::Stale || self.fallback == ReadConsistency::StaleOk
     }
 
-    /// Returns the stock, and whether it may be old.
+    /// Fetches one stock over the link. Returns the stock, and whether it may be old.
     ///
     /// # Errors
     /// `stock_not_found`, `no_leader` or `catalog_unavailable`.
@@ -124,6 +130,8 @@ impl CatalogClient {
         Ok((reading.value.ok_or_else(not_found)?, stale))
     }
 
+    /// Fetches a page of stocks over HTTP, or all stocks if `page` is `None`. If the catalog has no current values and
+    /// old ones are acceptable, asks again for those.
     pub(crate) async fn stocks(
         &self,
         page: Option<&StockPage>,
@@ -150,6 +158,8 @@ impl CatalogClient {
         ready.map_err(|_| unavailable(&CallError::Timeout))?.map(drop)
     }
 
+    /// Sends a `GET` to the catalog, and returns the headers and the body of a successful response. There is no limit
+    /// on the total time, only on the wait for each part.
     async fn get(&self, path: &str, id: &RequestId) -> Result<(HeaderMap, Bytes), ApiError> {
         let _turn = self.requests.take(1).await.ok_or_else(|| unavailable(&"too many lookups are waiting"))?;
         let url = self.caller.url(&self.address, path);
@@ -174,12 +184,14 @@ impl CatalogClient {
     }
 }
 
+/// Waits for one step of an HTTP request. Fails with `catalog_unavailable` if the step fails or takes longer than
+/// [`STALL_MAX`].
 async fn unless_stalled<T>(step: impl Future<Output = reqwest::Result<T>>) -> Result<T, ApiError> {
     let result = timeout(STALL_MAX, step).await.map_err(|_| unavailable(&CallError::Timeout))?;
     result.map_err(|error| unavailable(&CallError::from(error)))
 }
 
-/// Without an outcome, because a lookup is not a trade.
+/// The error for a lookup of an unknown stock. Unlike the same error for a trade, it has no outcome.
 pub(crate) fn not_found() -> ApiError {
     ApiError { outcome: None, ..Rejection::StockNotFound.into() }
 }

@@ -23,9 +23,10 @@ use crate::{
     },
 };
 
-/// A long list takes a healthy catalog seconds, and must not burden the leader as well.
+/// How long a list waits for a catalog that still answers renewals, before the leader is asked too. A long list takes
+/// even a healthy catalog seconds, and should not burden the leader as well.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
-/// For each read from the leader. Long enough for an election.
+/// The time limit for each read from the leader. It is long enough for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Lookups {
@@ -107,7 +108,8 @@ impl Lookups {
     }
 }
 
-/// Asks `first`. If that fails or `patience` ends, asks the other source too, and returns the first response.
+/// Reads from the source `first`. If that fails, or has not answered when `patience` completes, reads from the other
+/// source too. Returns the first real answer.
 ///
 /// # Errors
 /// `stock_not_found`, or the catalog's error if neither can respond.
@@ -140,10 +142,12 @@ async fn catalog_or_leader<T>(
     }
 }
 
+/// Whether a source has answered the lookup. "Stock not found" is an answer, so the other source need not be asked.
 fn is_response<T>(result: &Result<T, ApiError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::StockNotFound)
 }
 
+/// Sends a query to the leader, and gives up after [`LEADER_TIMEOUT`].
 pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q::Output, ApiError> {
     timeout(LEADER_TIMEOUT, gateway.query(query)).await.unwrap_or_else(|_| Err(no_answer()))
 }
@@ -152,6 +156,7 @@ fn no_answer() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "the order leader does not answer")
 }
 
+/// Reads one stock from the leader. The result does not enter the cache.
 async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiError> {
     let page = read(gateway, StocksFrom { from: Bound::Included(name), limit: 1 }).await?;
     let stock = page.items.first().filter(|stock| stock.name == name).ok_or_else(not_found)?;
@@ -159,14 +164,15 @@ async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiEr
     Ok(LookupResult { response, cache_status: CacheStatus::Bypass, stale: false })
 }
 
-/// Returns the stocks with their log index.
+/// Reads one page of stocks from the leader, and returns it with the log index at which it was current.
 async fn one_page(gateway: &Gateway, page: &StockPage) -> Result<(StockList, u64), ApiError> {
     let found = read(gateway, StocksFrom { from: page.start(), limit: page.limit + 1 }).await?;
     Ok((page.select(found.items.iter()), found.log_index))
 }
 
-/// Reads all stocks in pages. A basket between two pages would show only in the second. So after each page, the stocks
-/// that were read so far are brought up to date with the changes since.
+/// Reads all stocks from the leader, page by page, and returns them as of one log index. A basket that is traded
+/// between two pages would show only in the later one. So after each page, we also read the stocks that have changed in
+/// the meantime.
 async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
     let by_name = |page: Page<Stock>| page.items.into_iter().map(|stock| (stock.name, stock));
     let mut page = read(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;

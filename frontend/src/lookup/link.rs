@@ -1,6 +1,7 @@
 //! Keeps the link to the catalog. It carries the cache's lease, its invalidations and its misses.
 //!
-//! Only this task adds to the cache, and it handles the catalog's messages in order (R7).
+//! Only this task adds to the cache, and it handles the catalog's messages in the order in which they were sent. So a
+//! slow response can never put an old quantity back after its invalidation (rule R7 in `docs/internals/leases.md`).
 
 use std::{
     collections::VecDeque,
@@ -25,13 +26,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::lookup::{Lookups, cache::StockResponse, catalog_client::QueuedFetch};
 
-/// If the catalog does not confirm in this time, the lease expires on its own.
+/// How long a stopping frontend waits for the catalog to confirm that it has left. Without a confirmation, the lease
+/// simply expires.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Messages with lookups that wait for a response. Further lookups are combined into the next one.
+/// How many messages with lookups may wait for the catalog's response. Further lookups stay queued, and are combined
+/// into the next message.
 const FETCH_MESSAGES_MAX: usize = 128;
 
 type CatalogLink = Link<FrontendToCatalog, CatalogToFrontend>;
 
+/// The task that owns the link to the catalog.
 pub(crate) struct LinkTask {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) replicas: Arc<Replicas>,
@@ -45,7 +49,8 @@ pub(crate) struct LinkTask {
 }
 
 impl LinkTask {
-    /// Stays connected until `shutdown`, then returns the lease.
+    /// Keeps a link to the catalog open until `shutdown`, and then gives up the lease. Whenever a link closes, the
+    /// cache is emptied.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let incarnation = rand::random();
         loop {
@@ -70,10 +75,11 @@ impl LinkTask {
         }
     }
 
-    /// Returns when the link has closed.
+    /// Renews the lease, sends the queued lookups, and handles the catalog's messages, until the link closes.
     ///
-    /// A frontend that has not found a leader yet cannot tell whether the catalog belongs to its cluster. It uses the link
-    /// without a cache, so that clients can get old values, and opens another one as soon as it knows.
+    /// A frontend that has not found a leader yet cannot tell whether the catalog belongs to its cluster. It then uses
+    /// the link without a cache, so that clients can at least get old values. As soon as the cluster is known, this
+    /// function returns, and the caller opens a new link.
     async fn serve(&mut self, link: &mut CatalogLink, knows_cluster: bool) {
         let lookups = &self.lookups;
         let wants_lease = knows_cluster && lookups.is_on();
@@ -130,7 +136,8 @@ impl LinkTask {
         }
     }
 
-    /// The cache must be empty: after this message, the catalog no longer waits for this frontend.
+    /// Tells the catalog that this frontend stops. The cache must already be empty, because after this message the
+    /// catalog no longer waits for it to drop a stock.
     async fn leave(self, link: CatalogLink) {
         drop(self.queue);
         link.send(&FrontendToCatalog::Leave, None);

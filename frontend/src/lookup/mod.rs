@@ -1,4 +1,39 @@
-//! Serves lookups from the cache or the catalog.
+//! Answers lookups of stocks, from the cache, the catalog or the leader.
+//!
+//! Most requests are lookups, so they should be answered from memory. But once a trade has been acknowledged, no lookup
+//! may return the quantity from before it. Invalidations alone cannot guarantee that, because they can get lost. So the
+//! cache is used only under a *lease*: a permission from the catalog that lasts a short time and is renewed constantly.
+//! A trade is acknowledged only when every cache that may have the stock has dropped it or has lost its lease
+//! (`docs/internals/leases.md`).
+//!
+//! # The parts
+//!
+//! - [`cache`] holds the stocks and the lease, without I/O. `Lookups`, in this file, puts it behind a lock.
+//! - `link.rs` keeps the link to the catalog, which carries the lease, the invalidations and the cache misses.
+//!   `catalog_client.rs` queues the misses for it, and fetches lists over HTTP.
+//! - `fallback.rs` reads from the leader when the catalog is down or slow, and `routing.rs` chooses which of the two to
+//!   ask first.
+//! - `cache_log.rs` writes the names of the cached stocks to a file, for people who watch the cache.
+//!
+//! # Invariants
+//!
+//! - A lookup checks the lease and reads the entry under one lock.
+//! - Only the task of the link adds entries, in the order of the catalog's messages. So a slow response cannot put an
+//!   old quantity back.
+//! - When the link closes, the cache is emptied and its lease ends, because an invalidation may have been lost.
+//!
+//! # Example
+//!
+//! ```text
+//! lookup of GameStart   miss: the catalog sends the quantity 100, and the cache keeps it
+//! lookup of GameStart   hit: 100
+//! somebody buys 3       the catalog sends an invalidation; the cache drops 100, acknowledges, and receives 97
+//! lookup of GameStart   hit: 97
+//! the catalog crashes   the link closes, and the cache is emptied
+//! lookup of GameStart   bypass: the leader answers 97
+//! ```
+//!
+//! Begin with [`cache::Cache`], and then read `LinkTask::serve` in `link.rs`.
 
 pub mod cache;
 pub(crate) mod cache_log;
@@ -45,6 +80,7 @@ impl CacheStatus {
     }
 }
 
+/// A stock that a lookup has found, and how it was found.
 #[derive(Debug, Clone)]
 pub(crate) struct LookupResult {
     pub(crate) response: Arc<StockResponse>,
@@ -53,7 +89,7 @@ pub(crate) struct LookupResult {
     pub(crate) stale: bool,
 }
 
-/// The cache, and the way to the catalog for what it lacks.
+/// The cache behind its lock, and the client for the catalog, which answers when the cache cannot.
 #[derive(Debug)]
 pub(crate) struct Lookups {
     /// Never locked across an await. Only the task of the [`link`] adds entries and leases.
@@ -89,6 +125,7 @@ impl Lookups {
         Self { cache: Mutex::new(Cache::new(cache_size)), clock, catalog, log, is_refused: false.into(), counters }
     }
 
+    /// Whether the cache is enabled, which means that its size is not 0.
     pub(crate) fn is_on(&self) -> bool {
         self.cache.lock().is_on()
     }
@@ -98,7 +135,7 @@ impl Lookups {
         self.is_on() && !self.is_refused.load(Ordering::Relaxed)
     }
 
-    /// The end of the current lease.
+    /// The end of the cache's lease, or `None` if it has no valid lease now.
     pub(crate) fn leased_until(&self) -> Option<MonotonicTime> {
         self.change(Cache::leased_until)
     }
@@ -115,7 +152,8 @@ impl Lookups {
         Some(self.count(LookupResult { response, cache_status: CacheStatus::Hit, stale: false }))
     }
 
-    /// Reads a stock from the catalog. A current one enters the cache, if that has a lease.
+    /// Reads a stock from the catalog. If the lookup must be current and the cache has a lease, the stock is also
+    /// requested for the cache.
     ///
     /// # Errors
     /// The catalog's error, or `catalog_unavailable`.
@@ -142,7 +180,9 @@ impl Lookups {
         found
     }
 
-    /// Locks the cache, then reads the clock and runs `act`. In the other order, a lease could end during the wait.
+    /// Runs `act` on the locked cache with the current time, and then updates the metrics and the cache log. The clock
+    /// is read after the lock is taken. Otherwise the lease could end while we wait for the lock, and `act` would not
+    /// notice.
     fn change<R>(&self, act: impl FnOnce(&mut Cache, MonotonicTime) -> R) -> R {
         let mut cache = self.cache.lock();
         // After half an invalidation, the cache would go on returning old values under a valid lease.

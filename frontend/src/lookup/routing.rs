@@ -1,20 +1,22 @@
 //! Decides whether a lookup asks the catalog or the leader first. Without I/O.
 //!
-//! The renewals tell how the catalog is doing, so no client has to wait to find that out. Both sources are linearizable,
-//! so a wrong choice only costs time.
+//! The frontend constantly asks the catalog to renew its lease. The responses show whether the catalog is up and how
+//! fast it is, so no client has to wait to find that out. Both sources return current values, so a wrong choice only
+//! costs time.
 
 use std::{collections::VecDeque, time::Duration};
 
 use bazaar_protocol::{MonotonicTime, internal::Serving};
 
-/// After this time without a response from the first source, the other one is asked too. More than a round trip.
+/// How long a lookup waits for its first source before it asks the other one too. This is longer than a round trip.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
-/// A catalog that responds this quickly is not compared with the leader.
+/// If the catalog responds within this time, lookups go to it without a comparison with the leader.
 const QUICK: Duration = Duration::from_millis(10);
-/// While the catalog is slow, one lookup measures the leader this often.
+/// While the catalog is slow, one lookup goes to the leader this often, to measure whether the leader is faster.
 const MEASURE_LEADER_EVERY: Duration = Duration::from_secs(1);
 const UNANSWERED_MAX: usize = 64;
 
+/// A process from which a stock can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Catalog,
@@ -32,6 +34,7 @@ pub(crate) enum Need {
     Quickest,
 }
 
+/// The state of the link to the catalog. An open link also has what the catalog last said about serving lookups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Connection {
     /// The frontend has just started.
@@ -40,16 +43,18 @@ enum Connection {
     Closed,
 }
 
+/// What the frontend has observed about the catalog and the leader as sources for lookups.
 #[derive(Debug)]
 pub(crate) struct Routing {
-    /// See [`PATIENCE`].
+    /// How long a lookup waits for its first source before it asks the other one too. The default is [`PATIENCE`].
     pub(crate) patience: Duration,
     connection: Connection,
     /// When the renewals without a response were sent, oldest first.
     unanswered: VecDeque<MonotonicTime>,
-    /// What the last two renewals took. They wait in the same queues as lookups.
+    /// How long the catalog took for the last two renewals of the lease. Renewals wait in the same queues as lookups,
+    /// so they show how long a lookup would take.
     catalog_times: [Duration; 2],
-    /// What the last lookup at the leader took, and until when that counts.
+    /// How long the last lookup at the leader took, and until when that measurement is used.
     leader_time: (Duration, MonotonicTime),
 }
 
@@ -64,20 +69,21 @@ impl Routing {
         }
     }
 
-    /// A renewal was sent.
+    /// Records that a request to renew the lease was sent to the catalog.
     pub(crate) fn asked(&mut self, now: MonotonicTime) {
         if self.unanswered.len() < UNANSWERED_MAX {
             self.unanswered.push_back(now);
         }
     }
 
-    /// The catalog has responded to a renewal.
+    /// Records the catalog's response to the renewal that was sent at `asked_at`.
     pub(crate) fn responded(&mut self, asked_at: MonotonicTime, serving: Serving, now: MonotonicTime) {
         self.connection = Connection::Open(serving);
         self.unanswered.retain(|sent_at| *sent_at > asked_at);
         self.catalog_times = [now.since(asked_at), self.catalog_times[0]];
     }
 
+    /// Records that the link to the catalog has closed or could not be opened.
     pub(crate) fn disconnected(&mut self) {
         self.connection = Connection::Closed;
         self.unanswered.clear();
@@ -92,14 +98,19 @@ impl Routing {
         matches!(self.connection, Connection::Open(serving) if serving != Serving::Yes)
     }
 
+    /// Whether the catalog is disconnected, or has left a renewal unanswered for longer than `patience`.
     pub(crate) fn is_silent(&self, now: MonotonicTime) -> bool {
         self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > self.patience)
     }
 
+    /// Records how long a lookup at the leader has taken.
     pub(crate) fn leader_took(&mut self, took: Duration, now: MonotonicTime) {
         self.leader_time = (took, now.plus(MEASURE_LEADER_EVERY));
     }
 
+    /// Chooses the source that a lookup asks first. That is the leader if the catalog is silent, or lacks the current
+    /// values that the lookup needs. A lookup that only wants the quickest answer also goes to the leader if the
+    /// catalog is slow and takes more than twice as long.
     pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {
         if self.is_silent(now) || (self.is_outdated() && need != Need::Any) {
             return Source::Leader;

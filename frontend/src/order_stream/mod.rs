@@ -1,8 +1,29 @@
-//! Streams of the feed: all its events, or only the orders among them.
+//! Streams new events to clients: either all events of the shop, or only the orders among them.
 //!
-//! One [`poller`] reads new events from the leader into a [`ring`] buffer, from which every [`subscription`] sends
-//! them. A subscription that is behind the buffer reads pages from the leader. All reads go through the gateway, so the
-//! streams contain only released events. Without subscriptions, nothing is read.
+//! A thousand clients may follow the same events, and must not cause a thousand reads at the leader. So one [`poller`]
+//! reads new events from the leader into a [`ring`] buffer, and every [`subscription`] sends them from there. A
+//! subscription that is further behind than the buffer reaches reads pages from the leader, until it has caught up.
+//! Without subscriptions, nothing is read.
+//!
+//! A client's position is its *cursor*: the number of the last order or event that it has received, and the cluster
+//! that issued this number.
+//!
+//! # Invariants
+//!
+//! - A stream has no gaps and no repetitions, also across a failover. If the cluster was restored or set back, the
+//!   event `reset` says so, and the stream starts from the beginning.
+//! - All reads go through the gateway, so an event is sent only after it is released: no lookup can return the stock
+//!   from before it any more.
+//! - A keep-alive comment means that the leader has confirmed that nothing has happened. A stream that gets no such
+//!   confirmation for ten seconds ends, so that its client can try another frontend.
+//!
+//! # Example
+//!
+//! The buffer holds the orders 5,001 to 13,192, and a client reconnects with the cursor 4,900. Its subscription finds
+//! that it is behind, and reads the orders 4,901 to 5,156 from the leader. Order 5,157 is in the buffer, so from there
+//! on the client costs the leader nothing.
+//!
+//! Begin with `Subscription::next` in [`subscription`].
 
 mod poller;
 mod ring;
@@ -30,10 +51,12 @@ pub(crate) use self::{
 };
 use crate::{gateway::Gateway, metrics};
 
+/// The default limit for streams that are open at the same time.
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.
 const PAGE_READS_MAX: usize = 4;
 
+/// What all streams of a frontend share: the buffer of new events, and the limits on streams and on reads.
 pub(crate) struct Streams {
     gateway: Gateway,
     /// The newest orders, or `None` until the poller knows the last order. Each subscription has a receiver.
@@ -95,12 +118,13 @@ impl Streams {
         }
     }
 
-    /// The empty page at the end of the feed.
+    /// Asks the leader for the numbers of its newest event and order. The result is an empty page at the end of all
+    /// events.
     async fn end(&self) -> Result<FoundEvents, ApiError> {
         self.gateway.query(FindEvents { after: u64::MAX, ..FindEvents::default() }).await
     }
 
-    /// The events after a number, without gaps.
+    /// Reads one page of the events after number `after` from the leader. Fails if their numbers have a gap.
     async fn events(&self, after: u64) -> Result<FoundEvents, ApiError> {
         let found = self.gateway.query(FindEvents { after, limit: PAGE_ORDERS_MAX, ..FindEvents::default() }).await?;
         if found.events.iter().zip(after..).any(|(event, previous)| event.number() - 1 != previous) {
@@ -109,7 +133,7 @@ impl Streams {
         Ok(found)
     }
 
-    /// The orders after a number, without gaps.
+    /// Reads up to `limit` orders after number `after` from the leader. Fails if their numbers have a gap.
     async fn page(&self, after: u64, limit: usize) -> Result<Page<ReadOrder>, ApiError> {
         let page = self.gateway.query(OrdersAfter { after, limit }).await?;
         if page.items.iter().zip(after..).any(|(order, previous)| order.number - 1 != previous) {

@@ -12,8 +12,9 @@ use super::{Streams, ring::Ring};
 
 /// Shortest pause between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Longest pause between two reads. [`Streams::wake`] ends a pause early, but another frontend's trade causes that only
-/// if it invalidates this frontend's cache.
+/// The longest pause between two reads. A trade through this frontend ends the pause early ([`Streams::wake`]). A trade
+/// through another frontend does so only if it invalidates this frontend's cache, and is otherwise found after the
+/// pause.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Streams {
@@ -32,6 +33,8 @@ impl Streams {
         }
     }
 
+    /// Starts a buffer at the leader's newest event, and keeps it filled. If the leader turns out to have lost events,
+    /// starts over with a new buffer, which makes the subscriptions send `reset`.
     async fn poll(&self) -> Infallible {
         let mut rollbacks = 0;
         loop {
@@ -45,7 +48,8 @@ impl Streams {
         }
     }
 
-    /// Fills the buffer. Returns if its last event is no longer in the leader's feed.
+    /// Keeps reading the events after `start` into the buffer. Returns only if the leader no longer has the last event
+    /// that was read, which means that the replicas were set back to old disks.
     async fn follow(&self, start: FoundEvents) {
         let mut last = start.end.events;
         let mut last_time = start.previous_time;
@@ -85,6 +89,7 @@ impl Streams {
         }
     }
 
+    /// Asks the leader for the position of its newest event, and retries until it answers.
     async fn wait_for_end(&self) -> FoundEvents {
         loop {
             match self.end().await {

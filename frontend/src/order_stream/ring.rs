@@ -18,9 +18,11 @@ use bazaar_shop::{
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
 
-/// The total weight of the events in the buffer. Subscriptions that are further behind read from the leader.
+/// The capacity of the buffer, as the total weight of its events. An order weighs 1, and another event as much as it
+/// has changes. Subscriptions that are further behind read from the leader.
 pub(super) const RING_ORDERS_MAX: usize = 8_192;
-/// A chunk ends when it has this weight. That bounds the memory of a subscription, which holds one chunk at a time.
+/// The size of a chunk, as the total weight of its events; an order weighs 1. A subscription holds one chunk at a time,
+/// so this bounds its memory.
 pub(super) const CHUNK_ORDERS_MAX: usize = 256;
 
 /// What a stream sends, and what its cursors count.
@@ -32,6 +34,7 @@ pub(crate) enum View {
 }
 
 impl View {
+    /// Returns the number that a stream of this view uses as its cursor: the count of orders or of events.
     pub(super) fn cursor(self, progress: Progress) -> u64 {
         if self == Self::Orders { progress.orders } else { progress.events }
     }
@@ -55,14 +58,15 @@ pub(crate) struct Filter {
 #[derive(Debug)]
 struct Buffered {
     event: Event,
-    /// For each [`View`].
+    /// The serialized forms of the event, one set for each [`View`].
     shared: [Serialized; 2],
 }
 
 /// An event as each kind of reader sees it. The first reader serializes it for all others.
 #[derive(Debug, Default)]
 struct Serialized {
-    /// For the token that has made it.
+    /// The form for readers with the token that has caused the event. The next fields are for other readers: those that
+    /// see only some accounts, and those that see all.
     own: OnceLock<Bytes>,
     restricted: OnceLock<Bytes>,
     others: OnceLock<Bytes>,
@@ -95,7 +99,7 @@ pub(super) struct Ring {
     start: Progress,
     events: VecDeque<Buffered>,
     weight: usize,
-    /// When the leader was last asked, and had no newer events.
+    /// The time of the last read after which the buffer had all events of the leader.
     pub(super) current_at: Option<Instant>,
     /// How often the poller has found that the replicas were set back, and has begun a new buffer.
     pub(super) rollbacks: u64,
@@ -107,6 +111,7 @@ impl Ring {
         Self { cluster, start, events: VecDeque::new(), weight: 0, current_at: None, rollbacks: 0 }
     }
 
+    /// The cursor of the newest event in the buffer, or of the buffer's start if it is empty.
     pub(super) fn last(&self, view: View) -> u64 {
         view.cursor(self.events.back().map_or(self.start, |newest| newest.event.progress()))
     }
@@ -124,7 +129,8 @@ impl Ring {
         }
     }
 
-    /// Reads what follows this cursor.
+    /// Returns the next chunk of events after `cursor`, or says that there are none yet or that they have left the
+    /// buffer.
     pub(super) fn after(&self, cursor: u64, filter: &Filter) -> RingRead {
         let view = filter.view;
         if cursor >= self.last(view) {
@@ -146,6 +152,8 @@ impl Ring {
     }
 }
 
+/// Joins the `events` that pass `filter` into one chunk of server-sent events. `last` is the client's cursor after this
+/// chunk. Each event is serialized only once for all readers that see it alike.
 fn chunk<'a>(
     last: u64,
     cluster: Option<&Arc<str>>,
@@ -175,6 +183,7 @@ fn chunk<'a>(
     Chunk { bytes: bytes.freeze(), last, count }
 }
 
+/// Builds a chunk from events that were read from the leader instead of the buffer.
 pub(super) fn chunk_of(
     last: u64,
     cluster: Option<Arc<str>>,
@@ -186,22 +195,25 @@ pub(super) fn chunk_of(
     chunk(last, cluster.as_ref(), &events, filter)
 }
 
-/// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
+/// Builds the event `start`, with which a stream begins. It gives the client a cursor, so that a client that reconnects
+/// before the first order misses nothing.
 ///
-/// The event has data, because some libraries forget the id of an event without. It omits the optional space after
-/// `data:`, so that a simple client can take every line with `data: ` for an order or a reset.
+/// The event has data, because some libraries forget the id of an event without data. It omits the optional space after
+/// `data:`, so that a simple client can treat every line with `data: ` as an order or a reset.
 pub(super) fn start(cursor: &ClusterNumber) -> Chunk {
     let data = json!({ "cluster_id": cursor.cluster.as_deref() });
     Chunk { bytes: format!("event: start\nid: {cursor}\ndata:{data}\n\n").into(), last: cursor.number, count: 0 }
 }
 
-/// Tells the client to discard its orders, because all orders of another cluster follow.
+/// Builds the event `reset`. It tells the client to discard what it has received, because the stream starts again from
+/// the cluster's first order or event.
 pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
     let data = json!({ "cluster_id": cluster.as_deref(), "message": message });
     let first = ClusterNumber { number: 0, cluster };
     Chunk { bytes: format!("event: reset\nid: {first}\ndata: {data}\n\n").into(), last: 0, count: 0 }
 }
 
+/// Formats one event as a server-sent event, with only the fields that the reader of `filter` may see.
 fn serialize(event: &Event, cluster: Option<&Arc<str>>, filter: &Filter) -> Bytes {
     let scope = filter.scope.as_ref();
     let (kind, data) = match (filter.view, event) {

@@ -36,7 +36,9 @@ const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Invariant: the client was sent all requested orders up to `after`.
+/// The state of one client's stream.
+///
+/// Invariant: the client has been sent all requested orders or events up to the cursor `after`.
 pub(crate) struct Subscription {
     streams: Arc<Streams>,
     ring: watch::Receiver<Option<Ring>>,
@@ -54,6 +56,8 @@ pub(crate) struct Subscription {
 pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
+    /// Creates a subscription that begins with the chunk `first`, and wakes the poller. `slot` is its place among the
+    /// open streams.
     pub(super) fn new(streams: Arc<Streams>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
@@ -95,6 +99,8 @@ impl Subscription {
         None
     }
 
+    /// Whether the leader has confirmed since `time` that it has no newer events, and this subscription has handled all
+    /// that are in the buffer.
     fn was_current_after(&self, time: Instant) -> bool {
         let ring = self.ring.borrow();
         ring.as_ref().is_some_and(|ring| ring.current_at > Some(time) && self.after >= ring.last(self.filter.view))
@@ -181,8 +187,9 @@ impl Subscription {
     }
 }
 
-/// The event with which a stream begins, if the leader is at `end`. A client whose cursor is not in this cluster gets
-/// everything from the start.
+/// Returns the event with which a stream begins. `end` is the number of the leader's newest order or event. The result
+/// is `start`, unless the client's cursor may come from another cluster or lies beyond `end`. Then it is `reset`, and
+/// the client gets everything from the beginning.
 pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
     let Some(ClusterNumber { number: after, cluster: named }) = cursor else {
         return start(&ClusterNumber { number: end, cluster });

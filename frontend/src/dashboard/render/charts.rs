@@ -8,9 +8,10 @@ use crate::dashboard::{
     traffic::{CHART_SECONDS, RequestStats, Sample},
 };
 
-/// In SVG units. The width is one unit per second.
+/// The height of a chart in SVG units. Its width is one unit per second.
 const CHART_HEIGHT: f64 = 40.0;
 
+/// Renders the section Traffic: charts of the rates, a table of latencies, and the errors.
 pub(super) fn traffic(view: &View) -> Markup {
     let traffic = &view.traffic;
     html! {
@@ -29,6 +30,7 @@ pub(super) fn traffic(view: &View) -> Markup {
     }
 }
 
+/// Renders one table row with the median and the 99th percentile of a request type.
 fn durations(name: &str, stats: &RequestStats) -> Markup {
     html! {
         tr {
@@ -39,6 +41,7 @@ fn durations(name: &str, stats: &RequestStats) -> Markup {
     }
 }
 
+/// Renders a line chart of the rate that `value` takes from each sample.
 fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64) -> Markup {
     let highest = samples.iter().map(value).fold(0.0, f64::max);
     let newest = samples.last().map_or(0.0, value);
@@ -58,13 +61,14 @@ fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64) -> Markup {
     }
 }
 
-/// The smallest of 10, 20, 50, 100, 200 and so on that is not below the highest value.
+/// Returns the top of a chart's axis: the smallest of 10, 20, 50, 100, 200 and so on that is not below `highest`.
 fn axis_top(highest: f64) -> f64 {
     let magnitude = 10_f64.powf(highest.max(10.0).log10().floor());
     [1.0, 2.0, 5.0, 10.0].map(|step| step * magnitude).into_iter().find(|top| *top >= highest).unwrap_or(highest)
 }
 
-/// The newest value is at the right edge.
+/// Returns the coordinates of a chart's line, for an SVG `polyline`. The newest sample is at the right edge, and the
+/// value `top` at the upper edge.
 fn points(samples: &[Sample], value: fn(&Sample) -> f64, top: f64) -> String {
     let now = samples.last().map_or(0.0, |sample| sample.at_ms);
     let point = |sample: &Sample| {

@@ -13,7 +13,8 @@ use crate::dashboard::{
 const FRONTEND_X: i32 = 20;
 const CATALOG_X: i32 = 80;
 
-/// The banner. Screen readers get the sentence without the time, which would change at every update.
+/// Renders the banner with the cluster's state. Screen readers get its sentence without the time since the election,
+/// which would change at every update.
 pub(super) fn state(view: &View) -> Markup {
     let class = match view.condition.state {
         ClusterState::Healthy => "healthy",
@@ -30,7 +31,8 @@ pub(super) fn state(view: &View) -> Markup {
     }
 }
 
-/// Lines are only in the areas between the processes, so that they cross no text.
+/// Renders the diagram of the frontend, the catalog and the replicas. Its arrows are drawn only in the areas between
+/// the boxes, so that they cross no text.
 pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     let count = view.replicas.len().max(1) as i32;
     let centre = |(place, replica): (i32, _)| (replica, 50 * (2 * place + 1) / count);
@@ -63,7 +65,8 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     }
 }
 
-/// Lines from the leader to the replicas that it reaches, below them.
+/// Draws the arrows that show replication, from the leader to each replica that it reaches. Horizontal positions are in
+/// percent of the width.
 fn copies(leader: &ReplicaState, from: i32, replicas: &[(&ReplicaState, i32)]) -> Markup {
     let is_connected = |other: &ReplicaState| other.is_reachable() && !other.is_isolated() && !leader.is_isolated();
     html! {
@@ -75,7 +78,7 @@ fn copies(leader: &ReplicaState, from: i32, replicas: &[(&ReplicaState, i32)]) -
     }
 }
 
-/// A line from an isolated replica that ends at a cross.
+/// Draws the mark below an isolated replica: a short line that ends at a cross, at `x` percent of the width.
 fn cut(x: i32) -> Markup {
     html! {
         line.cut x1={ (x) "%" } y1="0%" x2={ (x) "%" } y2="30%" { }
@@ -95,12 +98,13 @@ fn arrow_heads() -> Markup {
     }
 }
 
-/// An arrow. The positions are in percent of the picture.
+/// Draws an arrow. The positions are in percent of the picture's width and height.
 fn line(class: &str, from: (i32, i32), to: (i32, i32)) -> Markup {
     let head = if class.is_empty() { "url(#head)".to_owned() } else { format!("url(#head-{class})") };
     html! { line class=(class) x1={ (from.0) "%" } y1={ (from.1) "%" } x2={ (to.0) "%" } y2={ (to.1) "%" } marker-end=(head) { } }
 }
 
+/// Renders the box of one replica, with its role, its term and its buttons.
 fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     let role = replica.role();
     let class = match role.as_str() {
@@ -121,6 +125,8 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     process(&id, &format!("replica {}", replica.id), (class, &state), &verbs)
 }
 
+/// Renders the box of one process, with a button for each of the `verbs`. `state` is the text, and `class` chooses its
+/// style.
 fn process(id: &str, name: &str, (class, state): (&str, &str), verbs: &[Verb]) -> Markup {
     html! {
         div id={ "node-" (id) } class={ "node " (class) } {

@@ -9,6 +9,7 @@ use crate::dashboard::{
     model::View,
 };
 
+/// Renders the last failovers: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {
     let Some((newest, older)) = view.failovers.split_first() else {
         return html! { p { "No failover yet. When the leader fails, another replica takes over, and the steps appear here." } };
@@ -30,6 +31,7 @@ fn title(failover: &Failover) -> Markup {
     }
 }
 
+/// Renders the cause of a failover, its steps with their times, and its effect on trades.
 fn details(failover: &Failover) -> Markup {
     let steps = steps(failover);
     let begin = steps.first().map_or(failover.elected, |(_, at)| *at);
@@ -41,10 +43,11 @@ fn details(failover: &Failover) -> Markup {
     }
 }
 
-/// All known steps, each after its cause.
+/// Returns the known steps of a failover with their times in milliseconds since 1970, so ordered that each step follows
+/// its cause.
 ///
-/// Sorting by time would not do that: the times of replicas come from other clocks, are rounded down, and are noted a
-/// little late. So they are moved as far as necessary to fit between those of this frontend.
+/// Sorting by the reported times would not achieve that. The times of replicas come from other clocks, are rounded
+/// down, and are noted a little late. So they are moved as far as necessary to fit between the times of this frontend.
 fn steps(failover: &Failover) -> Vec<(String, f64)> {
     let mut steps = Vec::new();
     let mut earliest = f64::MIN;
@@ -83,6 +86,8 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
     steps
 }
 
+/// Describes in one sentence how many trades were retried, were recognized as duplicates, or timed out during an
+/// outage.
 fn counts(outage: &ObservedOutage) -> String {
     if outage.gap.is_none() {
         return "No trades were waiting.".into();

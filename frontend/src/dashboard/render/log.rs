@@ -17,7 +17,8 @@ const TERM_COLOURS: u64 = 6;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
 
-/// The classes of a cell, and what they mean.
+/// The CSS class of a committed entry's cell, and its text in the legend. The next constants do the same for the other
+/// states.
 const COMMITTED: (&str, &str) = ("committed", "committed");
 const UNAWARE: (&str, &str) = ("committed unaware", "committed, but this replica does not know it yet");
 const UNCOMMITTED: (&str, &str) = ("uncommitted", "not committed, as far as any replica knows");
@@ -25,6 +26,7 @@ const CONFLICTING: (&str, &str) = ("conflicting", "conflicts with the committed 
 const UNKNOWN: (&str, &str) = ("purged", "a snapshot of the other replicas has replaced this index");
 const PURGED: (&str, &str) = ("purged", "replaced by a snapshot");
 
+/// Renders the section Logs: the entries around the start of the newest term, the newest entries, and a legend.
 pub(super) fn lanes(view: &View) -> Markup {
     let lanes = Lanes::of(&view.replicas);
     html! {
@@ -50,7 +52,7 @@ pub(super) fn lanes(view: &View) -> Markup {
     }
 }
 
-/// The same indexes of all logs.
+/// Renders a table with one row for each replica and one column for each of the `indexes`.
 fn window(name: &str, title: &str, lanes: &Lanes<'_>, indexes: &RangeInclusive<u64>) -> Markup {
     html! {
         table class={ "window " (name) } data-key=(name) {
@@ -61,6 +63,7 @@ fn window(name: &str, title: &str, lanes: &Lanes<'_>, indexes: &RangeInclusive<u
     }
 }
 
+/// Renders the row of one replica: its name, its role and its entries at `indexes`.
 fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, indexes: &RangeInclusive<u64>) -> Markup {
     let replica = lane.replica;
     let committed = lane.log.as_ref().and_then(|log| log.committed).map(|entry| entry.index);
@@ -83,6 +86,7 @@ fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, indexes: &RangeInclusive<u64>) -> Mar
     }
 }
 
+/// Renders one log entry as a box that links to its page. `is_stop` says whether the Tab key stops at it.
 fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
     let (term, (class, meaning)) = match cell {
         Cell::Missing => return html! {},
@@ -100,6 +104,7 @@ fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
     }
 }
 
+/// Renders the last events of all replicas, one per line.
 pub(super) fn events(view: &View) -> Markup {
     html! {
         @for (id, event) in &view.events {
@@ -131,6 +136,7 @@ pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&
     super::document(&title, &body)
 }
 
+/// Renders the term, the kind and the first operations of a log entry.
 fn decoded(entry: &EntryView) -> Markup {
     let more = entry.items.len().saturating_sub(ITEMS_SHOWN);
     html! {
@@ -152,7 +158,8 @@ fn decoded(entry: &EntryView) -> Markup {
     }
 }
 
-/// `buy 3 GameStart for alice`. Idempotency keys are left out, because they belong to their clients.
+/// Describes one item of a log entry, such as `buy 3 GameStart for alice`. Idempotency keys are left out, because they
+/// belong to their clients.
 fn item_text(item: &Value) -> String {
     match (item["text"].as_str(), item["account"].as_str()) {
         (Some(text), Some(account)) => format!("{text} for {account}"),

@@ -5,7 +5,8 @@ use maud::{Markup, html};
 
 use super::section;
 
-/// The style sheet hides the class `trading` if the client may not trade.
+/// Renders the empty lists, forms and dialogs of the view Market. The style sheet hides elements of the class `trading`
+/// if the client may not trade.
 pub(super) fn view() -> Markup {
     let list = |id: &str, title| section(id, title, &html! { div id={ (id) "-list" } { } });
     let stocks = html! {

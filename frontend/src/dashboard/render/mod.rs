@@ -1,4 +1,11 @@
-//! Renders the dashboard as HTML. Each part is a function of the cluster's state.
+//! Renders the dashboard as HTML.
+//!
+//! `page` builds the frame of the page once for each visitor. `parts` builds the pieces that change, at every update;
+//! each of them has a function in one of the files beside this one. These functions do no I/O and read no clock, so a
+//! piece whose data is unchanged gets the same HTML and is not sent again.
+//!
+//! For example, `replicas::table` renders the part `replicas`, which the browser puts into the element `part-replicas`.
+//! To add a part, list it in both `parts` and `page`.
 
 mod charts;
 mod cluster;
@@ -13,7 +20,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 pub(super) use self::log::entry_page;
 use super::{control::Verb, model::View, parts::Parts};
 
-/// The commands that can work on a process, by its name. Only a playground has any.
+/// A function that returns the commands to offer as buttons for a process, given its name. It returns none unless the
+/// dashboard controls a local cluster.
 type Verbs<'a> = &'a dyn Fn(&str) -> &'static [Verb];
 
 /// The HTML of all parts that change, by name.
@@ -30,7 +38,8 @@ pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)
     parts.map(|(name, markup)| (name, markup.into_string())).into()
 }
 
-/// The complete page. `parts` is `None` if the client needs a token to read them. A script can then ask for it.
+/// Renders the complete page. `parts` is `None` if the client may not read without a token; the page's script then asks
+/// the user for one. `is_playground` adds the hints for the buttons that control a local cluster.
 pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
     let part = |name: &str| {
         let html = parts.and_then(|parts| parts.changed_after(0).find(|part| part.name == name));
@@ -98,7 +107,7 @@ fn document(title: &str, body: &Markup) -> Markup {
     }
 }
 
-/// A script shows this form if the client needs a token.
+/// Renders the form for entering a token. It is hidden until the page's script finds that a token is needed.
 fn sign_in_form() -> Markup {
     html! {
         form #sign-in hidden {
@@ -112,6 +121,7 @@ fn sign_in_form() -> Markup {
     }
 }
 
+/// Renders the hints for the buttons that kill and isolate processes, and the place for their results.
 fn playground() -> Markup {
     html! {
         p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }

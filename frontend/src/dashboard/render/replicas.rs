@@ -8,6 +8,7 @@ use crate::dashboard::model::{ReplicaState, View};
 /// Number of characters shown per digest.
 const DIGEST_CHARS_SHOWN: usize = 8;
 
+/// A row of the table: its title, and the function that gives its value for one replica.
 type Row = (&'static str, fn(&ReplicaState) -> Option<String>);
 
 const ROWS: [Row; 8] = [
@@ -23,6 +24,7 @@ const ROWS: [Row; 8] = [
     ("Digest", |replica| Some(replica.digest.as_ref()?.chars().take(DIGEST_CHARS_SHOWN).collect())),
 ];
 
+/// Renders the table of replicas, below a sentence that says whether their orders agree.
 pub(super) fn table(view: &View) -> Markup {
     html! {
         p { (summary(view)) }
@@ -42,7 +44,7 @@ pub(super) fn table(view: &View) -> Markup {
     }
 }
 
-/// Compares the digests of the same orders on all replicas.
+/// Says in one sentence whether the replicas have the same orders, judging by their digests.
 fn summary(view: &View) -> String {
     let digests: Vec<&String> = view.replicas.iter().filter_map(|replica| replica.digest.as_ref()).collect();
     let orders = format!("the first {} orders", grouped(view.digest_number));

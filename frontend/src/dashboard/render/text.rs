@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// `14:03:22.117`, in UTC.
+/// Formats milliseconds since 1970 as the time of day in UTC, such as `14:03:22.117`.
 pub(super) fn clock(unix_ms: f64) -> String {
     let ms = unix_ms.max(0.0) as u64;
     let seconds = ms / 1_000;
@@ -13,7 +13,7 @@ pub(super) fn millis(span: Duration) -> String {
     ms(span.as_secs_f64() * 1_000.0)
 }
 
-/// `0.42 ms`, `9.1 ms`, `212 ms`.
+/// Formats milliseconds, with more decimals for small values: `0.42 ms`, `9.1 ms`, `212 ms`.
 pub(super) fn ms(value: f64) -> String {
     match value {
         0.0..1.0 => format!("{value:.2} ms"),
@@ -27,12 +27,12 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "–".into(), |value| value.to_string())
 }
 
-/// `8.3`, `212`, `12,345`.
+/// Formats a rate, with one decimal only below 10: `8.3`, `212`, `12,345`.
 pub(super) fn rate(value: f64) -> String {
     if value < 10.0 && value > 0.0 { format!("{value:.1}") } else { grouped(value.round() as u64) }
 }
 
-/// `12,345`.
+/// Formats a number with commas between the thousands, such as `12,345`.
 pub(super) fn grouped(value: u64) -> String {
     if value < 1_000 { value.to_string() } else { format!("{},{:03}", grouped(value / 1_000), value % 1_000) }
 }

@@ -1,10 +1,20 @@
-//! LRU cache for stocks. It belongs to one link to the catalog, and returns entries only under a lease (R7 in
-//! docs/internals/leases.md).
+//! An LRU cache for stocks, which returns entries only while it has a lease from the catalog.
 //!
-//! The caller must pass the catalog's messages in the order in which they arrive. Then a value in the cache is either
-//! current, or its invalidation comes before the next lease. So entries can stay when a lease lapses.
+//! The cache belongs to one link to the catalog: it takes values only from that link, and is emptied when the link
+//! closes. This is rule R7 in `docs/internals/leases.md`.
 //!
-//! This is a state machine: the caller passes the time and does the I/O.
+//! The caller must pass the catalog's messages in the order in which they arrive. If a cached stock changes while the
+//! cache has no lease, its invalidation then arrives before the next lease. So the entries can stay when a lease
+//! expires.
+//!
+//! This is a state machine: the caller passes the time and does the I/O. An entry typically goes through these steps:
+//!
+//! ```text
+//! lookup       Miss; the caller fetches the stock
+//! fill         the entry has a value, and lookups are a Hit
+//! invalidate   the value is dropped, but the entry keeps its place in the LRU order
+//! refill       the catalog has sent the new value, and lookups are a Hit again
+//! ```
 
 use std::{
     hash::{Hash, Hasher},
@@ -27,8 +37,9 @@ use lru::LruCache;
 #[cfg(test)]
 mod tests;
 
-/// A stock that changes more often than this without a lookup leaves the cache, so that its trades stop waiting for
-/// invalidations. If a third of all requests are trades, that costs one hit in 243.
+/// A stock that changes more often than this without a lookup leaves the cache, so that its trades no longer wait for
+/// invalidations. This costs few hits: if a third of a stock's requests are trades, one lookup in 243 misses because of
+/// it.
 const UNREAD_CHANGES_MAX: u8 = 4;
 
 /// A stock with the parts of an HTTP response, so that a cache hit serializes nothing.
@@ -71,6 +82,7 @@ pub enum Lookup {
 /// Counters for metrics and for the cache log. They only grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheCounts {
+    /// The number of times that a lease has expired before it was renewed.
     pub lapses: u64,
     /// Changes to the set of cached stocks.
     pub changes: u64,
@@ -84,6 +96,7 @@ struct Entry {
     unread_changes: u8,
 }
 
+/// The cached stocks, and the lease under which they may be returned.
 #[derive(Debug, Clone)]
 pub struct Cache {
     /// `None` if the cache is off.
@@ -99,6 +112,7 @@ impl Cache {
         Self { entries, lease_end: None, counts: CacheCounts::default() }
     }
 
+    /// Whether the cache is enabled, which means that its size is not 0.
     pub fn is_on(&self) -> bool {
         self.entries.is_some()
     }
@@ -111,6 +125,7 @@ impl Cache {
         self.entries.as_ref().map_or(0, |entries| entries.cap().get())
     }
 
+    /// How often the lease has expired and the content has changed so far.
     pub fn counts(&self) -> CacheCounts {
         self.counts
     }
@@ -153,7 +168,9 @@ impl Cache {
         self.counts.changes += 1;
     }
 
-    /// Stores a prefetched value. If its entry was evicted meanwhile, it must not evict another.
+    /// Stores the new value of an invalidated stock, which the catalog has sent before any client asked for it. The
+    /// value is ignored if the entry was evicted meanwhile, so that it does not evict another. A stock that is no
+    /// longer listed is removed.
     pub fn refill(&mut self, stock: &Stock, cluster: Option<Arc<str>>) {
         if !self.awaits(&stock.name) {
             return;
@@ -165,6 +182,7 @@ impl Cache {
         }
     }
 
+    /// Whether the stock has an entry whose value was invalidated and has not been replaced yet.
     fn awaits(&self, name: &StockName) -> bool {
         self.entries.as_ref().and_then(|entries| entries.peek(name)).is_some_and(|entry| entry.response.is_none())
     }
@@ -191,6 +209,8 @@ impl Cache {
         }
     }
 
+    /// Ends the lease and empties the cache. Call this when the link to the catalog ends.
+    ///
     /// The link has closed. Invalidations may have been lost with it, and the next link knows nothing of these entries.
     pub fn disconnect(&mut self) {
         self.lease_end = None;
@@ -213,6 +233,8 @@ impl Cache {
         }
     }
 
+    /// Drops the value of a stock but keeps its entry. If the stock has changed too often without a lookup, removes the
+    /// entry too.
     fn drop_value(&mut self, name: &StockName) {
         let Some(entry) = self.entries.as_mut().and_then(|entries| entries.peek_mut(name)) else { return };
         self.counts.changes += u64::from(entry.response.take().is_some());
@@ -222,7 +244,7 @@ impl Cache {
         }
     }
 
-    /// Returns whether the stock had a value.
+    /// Removes the entry of a stock. Returns whether it had a value.
     pub fn remove(&mut self, name: &StockName) -> bool {
         let removed = self.entries.as_mut().and_then(|entries| entries.pop(name)?.response).is_some();
         self.counts.changes += u64::from(removed);
