@@ -1,4 +1,44 @@
 //! Keeps the catalog up to date, and holds back responses until no cache can contradict them.
+//!
+//! Lookups are answered from copies of the stocks, in the catalog and in the frontends. Once a client has been told
+//! that its trade succeeded, no copy may show the quantity from before. The leader could wait for the catalog to
+//! confirm each change, but then all trading would stop while the catalog is down.
+//!
+//! *Leases* solve this. The catalog may answer lookups only while it holds a lease from the leader, which lasts at most
+//! one *TTL* (`leases.ttl_ms`) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
+//! to allow its responses. Either the catalog reports the entry as *exposed*, which means that no cache has older
+//! values, or the leader waits until the catalog's lease has ended.
+//!
+//! # The parts
+//!
+//! - [`publisher`] decides what to send to the catalog: the changed stocks, or the whole inventory.
+//! - [`lease`] records the granted leases, and computes up to which log index entries are released.
+//! - [`gate`] shares that result between tasks, and lets a response wait for it.
+//! - [`holder`] knows which catalog process is connected, and how much it has delayed trades.
+//! - [`task`] does the I/O on the catalog's link. `publisher` and `lease` do none, and never read a clock.
+//!
+//! # Example
+//!
+//! The catalog holds a lease with the *floor* 41: it may use the lease only once it has exposed entry 41. The leader
+//! now applies entry 42, which lowers a stock from 100 to 97, and sends the change to the catalog.
+//!
+//! - Usually the catalog invalidates the caches, and replies that it has exposed 42. The leader answers the client.
+//! - If the catalog is silent, it may still be showing 100. The leader answers when the lease has ended. Every later
+//!   lease has a floor of at least 42, so the catalog cannot show 100 again.
+//!
+//! # Invariants
+//!
+//! `docs/internals/leases.md` numbers the rules, and comments cite them. These are the leader's:
+//!
+//! - R1: a lease ends at most one TTL after the leader sent a message that a quorum has acknowledged.
+//! - R2: every lease has a floor, which is not below any released index.
+//! - R3: an entry is released by the catalog's confirmation, or by the end of all leases with a lower floor.
+//! - R4: a new leader releases only confirmed entries until the leases of earlier leaders have ended.
+//! - R5: every response waits for the release of the entries that it shows. That includes reads.
+//! - R10: a catalog that delays trades gets no lease.
+//! - R11: the leader believes the catalog only if the checksum of its stocks matches the leader's own.
+//!
+//! Begin with [`lease::Release::released`].
 
 pub mod gate;
 pub mod holder;

@@ -1,4 +1,38 @@
 //! Who a replica is, and how the first members form a cluster.
+//!
+//! Raft counts on each member to remember its votes and its entries. But a replica that starts with an empty data
+//! directory cannot know whether it is new, or whether its disk was replaced. If it simply took its old place, it could
+//! vote twice in one term, or help to elect a leader that lacks an acknowledged order.
+//!
+//! So a Raft id has two parts: the replica's number from the configuration, and an *incarnation* that belongs to the
+//! data directory. A new directory gets a random incarnation. To Raft it is a stranger, and it has no vote until a
+//! cluster makes it a member. Only the first members of a cluster that is started with `--bootstrap`, or restored from
+//! a backup, have the fixed incarnation 0.
+//!
+//! # The parts
+//!
+//! - [`identity`] stores the number, the incarnation and the cluster in the data directory.
+//! - [`bootstrap`] forms a new cluster, in the two steps that `bazaar init` sends.
+//! - `witnesses.rs` notes whether the catalog or a frontend remembers an earlier cluster at this address.
+//! - `joining.rs` has the requests with which a replica enters an existing cluster. The leader's side of a membership
+//!   change is in [`crate::node`].
+//!
+//! # Example
+//!
+//! Three replicas start with empty directories, and wait. `bazaar init` asks each one for its incarnation, and sends
+//! all of them a *plan* that names the new cluster and these three members. When all have stored the plan, it tells
+//! them to begin. Each writes the same first log entry, the list of members, and they elect a leader.
+//!
+//! Later, replica 2 loses its disk. It starts with a new incarnation, which is not in the membership, and waits again.
+//! `bazaar members replace 2` adds the new incarnation and removes the old one.
+//!
+//! # Invariants
+//!
+//! - A new data directory never votes under the Raft id of an earlier one, unless an operator passes `--bootstrap`.
+//! - A replica agrees to at most one plan, so two runs of `bazaar init` cannot both create a cluster.
+//! - An identity that has joined a cluster never changes to another one.
+//!
+//! Begin with [`identity::Identity::establish`], then read [`bootstrap::check_step`].
 
 pub mod bootstrap;
 pub mod identity;

@@ -1,8 +1,31 @@
 //! The leader's proposer: puts requests into log entries, and answers them when the entries are applied and released.
-//! Without I/O.
 //!
-//! It batches only under load: while the pipeline is full, new requests wait and then share the next entry. Every queue
-//! is bounded.
+//! Each log entry costs a round trip and an fsync on a quorum. One entry for each request would limit the rate of
+//! trades, but waiting for a batch to fill would slow down a single client. So the proposer batches only under load: a
+//! request is proposed at once if the pipeline has room. Otherwise it waits, and shares the next entry.
+//!
+//! [`Proposer`] makes these decisions without I/O: it takes an event and returns effects. [`task`] feeds it the events,
+//! and carries out the effects. [`clock`] supplies the time that is written into each entry. Sizes are counted in
+//! *items*: a trade is one item, and a basket has one for each line.
+//!
+//! ```text
+//! request --> queue --> proposed --> applied --> answered
+//!             waits     waits for    waits until no cache
+//!             for room  a quorum     has the old quantity
+//! ```
+//!
+//! For example, eight entries are in flight, which is the limit, when requests A, B and C arrive. They wait in the
+//! queue. As soon as one entry is applied, the three are proposed together, and become entry 42. Applying it yields one
+//! decision for each operation. When [`crate::catalog_sync`] releases index 42, each request gets its decisions.
+//!
+//! # Invariants
+//!
+//! - Every request gets one response: its decisions, "overloaded" or "outcome unknown".
+//! - "Overloaded" means that nothing was proposed. After a proposal, a failure is always reported as "outcome unknown",
+//!   because another leader may still commit the entry.
+//! - A request is never split between entries, and every queue is bounded.
+//!
+//! Begin with [`Proposer::step`].
 
 pub mod clock;
 pub mod task;

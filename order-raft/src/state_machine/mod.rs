@@ -1,4 +1,37 @@
-//! The replicated state. In a running replica, only openraft's adapter ([`adapter::StateMachine`]) writes it.
+//! The replicated state: the stocks, orders and baskets that result from applying the committed log entries.
+//!
+//! The crate `bazaar_shop` decides what an entry does. This module stores the results, answers queries about them, and
+//! copies them for other replicas. It must do so without a second fsync for each trade, and still be correct after a
+//! crash. That is possible because the log is durable already: whatever the state loses can be applied again.
+//!
+//! # The parts
+//!
+//! [`ReplicatedState`] is the centre. It keeps the stocks and the open holds in memory, and everything in a RocksDB
+//! database ([`store`]). In a running replica, only openraft applies entries to it, through the [`adapter`].
+//!
+//! - `reads.rs` answers queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
+//!   `index.rs` finds them by stock or by account.
+//! - [`recent`] remembers which stocks the newest entries have changed, for the catalog.
+//! - [`snapshot`] manages *checkpoints*: copies of the database, made of hard links, which serve as Raft's snapshots.
+//! - [`invariants`] verifies the rows against each other. [`salvage`] builds one intact state from damaged ones.
+//!
+//! # Example
+//!
+//! Entry 42 buys 3 of 100 mugs. [`ReplicatedState::apply`] lowers the stock in memory to 97. The new order, the outcome
+//! of its idempotency key and the stock join the *unwritten changes*. When many have gathered, or a reader calls
+//! [`ReplicatedState::flush_db`], they go to RocksDB in one write, together with the position "applied up to 42".
+//! RocksDB moves them to its files later. If the process crashes before that, the database opens at an earlier
+//! position, say 30. Raft then applies the entries from 31 on again, and they create the same orders.
+//!
+//! # Invariants
+//!
+//! - The state depends on the log alone. Replicas at the same log index have the same orders, and so the same *digest*,
+//!   a hash over all orders.
+//! - The database always holds the result of whole entries, together with the position of the last one.
+//! - The log is purged only up to a checkpoint, so state and log together always cover every entry.
+//! - A committed entry is never skipped. A replica that cannot apply one stops.
+//!
+//! Begin with [`ReplicatedState::apply`], then read [`store`].
 
 pub mod adapter;
 pub mod audit;

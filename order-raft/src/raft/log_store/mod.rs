@@ -2,7 +2,8 @@
 //!
 //! A write is readable at once. A flusher thread makes many writes durable with one fsync. Votes and entries are
 //! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
-//! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
+//! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone. The
+//! [parent module](super) follows an entry through these steps, and lists the invariants. Begin with `append`.
 
 mod database;
 mod file_watch;
