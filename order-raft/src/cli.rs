@@ -57,7 +57,8 @@ struct Args {
     allow_isolation: bool,
 }
 
-/// Jobs of the command `bazaar`, which does not contain the database. They print JSON.
+/// Jobs that the command `bazaar` hands to this program, because `bazaar` itself is built without RocksDB. Each job
+/// prints its result as JSON.
 #[derive(Debug, Parser)]
 enum Job {
     /// For `bazaar log --data`.
@@ -75,6 +76,7 @@ enum Job {
 }
 
 impl Job {
+    /// Does the job, and prints its result as one line of JSON.
     fn run(self) -> Result<()> {
         let result = match self {
             Self::ReadLog { after, limit, data } => {
@@ -92,6 +94,7 @@ impl Job {
     }
 }
 
+/// Runs the program: a single job for `bazaar` if the arguments name one, and otherwise a replica.
 pub fn main() -> ExitCode {
     // The arguments of a server are never a valid job.
     if let Ok(job) = Job::try_parse() {

@@ -38,26 +38,28 @@ use crate::{
 /// The route of the admin listener. It takes a [`StateRequest`], and responds with a backup.
 pub(crate) const STATE_PATH: &str = "/admin/state";
 
+/// The folder in which a replacement is built, until it is complete and verified.
 const DRAFT_FOLDER: &str = "replacement.partial";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The other replica reads its whole state before it responds.
+/// How long to wait for another replica to begin sending. It is long, because that replica first reads its whole state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// A replica that has refused is asked again while another has not responded yet.
+/// After a replica has refused, it is asked again after this pause, as long as some other replica has not responded.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNKS_WAITING_MAX: usize = 16;
 
-/// What a replica needs of a state.
+/// A damaged replica's request for the state of another one, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateRequest {
     pub(crate) cluster_id: String,
     /// The state must include the entry with this index: the last one that the replica has purged, or 0.
     pub(crate) through: u64,
-    /// The room that the replica has for it.
+    /// The free space on the damaged replica's disk, in bytes. The state must not be larger.
     pub(crate) bytes_max: u64,
 }
 
-/// Makes sure that the data directory of replica `id` holds a replacement, for [`install`].
+/// Fetches an intact state from another replica into the data directory of replica `id`, where [`install`] finds it.
+/// Does nothing if an earlier attempt has left a suitable one there.
 ///
 /// # Errors
 /// If no other replica has given one. The message has the reason of each.
@@ -105,8 +107,9 @@ pub(crate) async fn obtain(
     bail!("the repair waits for an intact state from another replica ({})", refusals.join(", "))
 }
 
-/// Like [`obtain`], from what the replica has itself: a checkpoint that reaches `log`, or else nothing, if that log is
-/// complete. Returns whether that has worked. Blocks.
+/// Builds a replacement from this replica's own files, when [`obtain`] has failed. It copies an intact checkpoint that
+/// includes every entry that `log` has purged. Without one, an empty state will do if the log still begins at index 0.
+/// Returns whether there is a replacement now. Blocks.
 pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
     let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
     for checkpoint in stored_checkpoints(data).iter().rev() {
@@ -134,12 +137,13 @@ pub(crate) async fn discard(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes the replacement the state of a data directory that has none. Blocks.
+/// Moves the replacement into place as the replica's state. The damaged state must have been set aside before. Blocks.
 pub(crate) fn install(data: &Path) -> Result<()> {
     let generations = Generations::open(data)?;
     generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_FOLDER))?)
 }
 
+/// Asks the replica at the URL `server` for its state. Returns the response, whose body has not been read yet.
 async fn request_state(server: &str, caller: &Caller, request: &StateRequest) -> Result<reqwest::Response> {
     // A replica that hangs must not take the whole time that a large state may need.
     caller.get_json::<IgnoredAny>(&format!("{server}/health"), HEALTH_TIMEOUT).await?;
@@ -147,6 +151,7 @@ async fn request_state(server: &str, caller: &Caller, request: &StateRequest) ->
     Ok(timeout(RESPONSE_TIMEOUT, caller.post_for_stream(&url, request)).await.context("timeout")??)
 }
 
+/// Downloads the state in `response`, while another thread unpacks and verifies it as the replacement.
 async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRequest) -> Result<()> {
     discard(data).await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
@@ -166,6 +171,8 @@ async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRe
     received.and(unpacked)
 }
 
+/// Unpacks a received state into the draft folder, and verifies it. If it meets `request`, it becomes the replacement.
+/// Blocks.
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
     let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
     fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
@@ -177,24 +184,26 @@ fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()>
     complete(&draft, data)
 }
 
+/// Durably renames the draft folder, which marks it as a complete replacement.
 fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
     draft.sync()?;
     fs::rename(&draft.path, data.join(REPLACEMENT_FOLDER))?;
     Ok(File::open(data)?.sync_all()?)
 }
 
-/// If the others have lost orders, this replica's damaged state and its log are the only copies of them.
+/// Fails if the fetched state `draft` has other orders than this replica's damaged state. The others may have lost
+/// orders, and then the damaged files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
     // The damage can hide even the totals.
     let Ok(own) = own() else { return Ok(()) };
-    // An older state is checked when it meets the log.
+    // If the fetched state has fewer orders, it cannot be compared here. It is checked against the log later.
     let theirs = StateDb::open_read_only(&draft.path)?.digest_at(own.orders)?;
     ensure!(theirs.is_none_or(|digest| digest == own.digest), "it has different orders");
     Ok(())
 }
 
-/// The body of a response, for a thread that may block.
+/// Lets a blocking thread read the body of an HTTP response, whose chunks an async task passes through a channel.
 struct BodyReader {
     receiver: mpsc::Receiver<Bytes>,
     rest: Bytes,

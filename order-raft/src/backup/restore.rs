@@ -36,12 +36,15 @@ use crate::{
     },
 };
 
-/// More than a cluster can make. Ids that start at the time in this unit are exact in JSON until the year 2255.
+/// More baskets than a cluster can create in a millisecond. A restored cluster begins its basket ids at the current
+/// Unix time in milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers
+/// until the year 2255.
 const BASKETS_PER_MS_MAX: u64 = 1_000;
 const DRAFT_FOLDER: &str = "restore.partial";
 
-/// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
-/// be missing or empty; if this fails, it is unchanged. The backup `-` is standard input. Blocks.
+/// Restores a backup: creates the directory `data` with one data directory for each replica in `config`. Together they
+/// form a new cluster. `data` must be missing or empty; if this fails, it is unchanged. The path `-` reads the backup
+/// from standard input. Blocks.
 pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Restored> {
     let shown = backup.display();
     let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
@@ -98,6 +101,8 @@ fn replica_folder(replica: ReplicaId) -> String {
     format!("replica-{replica}")
 }
 
+/// Creates the data directory of one replica below `root`: a copy of `state`, an empty log that continues after
+/// `last_applied`, and an identity.
 fn make_replica(
     root: &Path,
     replica: ReplicaId,
@@ -117,15 +122,17 @@ fn make_replica(
     Ok(())
 }
 
-/// The directory in which the restore works. It is deleted on drop, but remains after a crash.
+/// The directory in which a restore or a recovery builds the new cluster. It is deleted on drop, but remains after a
+/// crash.
 pub(super) struct DraftDir {
     data: PathBuf,
     path: PathBuf,
-    /// `data` did not exist before.
+    /// Whether the directory `data` was created for this draft. If so, a failure removes it again.
     is_new: bool,
 }
 
 impl DraftDir {
+    /// Creates the draft directory inside `data`, which must be missing or empty.
     pub(super) fn begin(data: &Path) -> Result<Self> {
         let shown = data.display();
         let path = data.join(DRAFT_FOLDER);
@@ -164,7 +171,8 @@ impl DraftDir {
             .with_context(|| format!("cannot write the new cluster to {}", self.data.display()))
     }
 
-    /// Gives each replica of `config` a copy of [`Self::state`], under a new cluster id.
+    /// Creates a data directory for each replica of `config`, with a copy of [`Self::state`] and a new cluster id, and
+    /// moves them into place. `from_cluster_id` names the old cluster in the result.
     pub(super) fn create_cluster(self, from_cluster_id: String, config: &ClusterConfig) -> Result<Restored> {
         let state = self.state();
         let db = StateDb::open(&state.path, Faults::new(None))?;
@@ -202,7 +210,7 @@ impl DraftDir {
         Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders: totals.orders, digest })
     }
 
-    /// Makes everything durable, then moves it into place in the given order.
+    /// Makes the draft durable, and then moves the files and folders `names` into the target directory, in that order.
     fn finish(self, names: &[String]) -> Result<()> {
         sync_all(&self.path).with_context(|| format!("cannot sync {}", self.path.display()))?;
         for (moved, name) in names.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The release gate: every response waits here until it is released (R5). The rules are in [`Release`].
+//! The release gate. Every response waits here until the log entries that it shows are *released*, which means that no
+//! cache can return an older quantity (lease rule R5). [`Release`] decides when that is.
 
 use std::sync::Arc;
 
@@ -17,14 +18,16 @@ use crate::{
 #[error("this replica is no longer the leader")]
 pub struct LeadershipLost;
 
+/// Shares the leader's [`Release`] between tasks, supplies it with the time and the applied index, and wakes the
+/// responses that wait for a release.
 #[derive(Debug)]
 pub struct Gate {
     release: Mutex<Release>,
     state: Arc<ReplicatedState>,
     clock: Clock,
-    /// The term in which this replica leads.
+    /// The term in which this replica leads; `None` if it does not lead.
     term: watch::Sender<Option<u64>>,
-    /// Sent with each term, and whenever more may be released.
+    /// Wakes the waiting tasks when the term changes, and whenever more entries may have been released.
     changed: watch::Sender<()>,
 }
 
@@ -38,7 +41,7 @@ impl Gate {
         self.release.lock()
     }
 
-    /// This replica now leads in `term`, or does not lead.
+    /// Records that this replica now leads in `term`, or with `None` that it does not lead.
     pub fn set_term(&self, term: Option<u64>) {
         let mut release = self.lock();
         match term {
@@ -50,7 +53,8 @@ impl Gate {
         self.changed.send_replace(());
     }
 
-    /// See [`Release::earlier_leases_end`].
+    /// Records that all leases of the leaders before `term` are over by `end`, which may release entries sooner. See
+    /// [`Release::earlier_leases_end`].
     pub fn earlier_leases_end(&self, term: u64, end: MonotonicTime) {
         let is_sooner = self.lock().earlier_leases_end(term, end);
         if is_sooner {
@@ -64,7 +68,7 @@ impl Gate {
         release.term() == Some(term) && !release.waits_for_predecessors(self.clock.now())
     }
 
-    /// The term in which this replica leads.
+    /// The term in which this replica leads; `None` if it does not lead.
     pub fn term(&self) -> Option<u64> {
         self.lock().term()
     }
@@ -74,15 +78,17 @@ impl Gate {
         self.term.subscribe()
     }
 
-    /// Notifies of a new term and of every release.
+    /// Notifies when the term changes or news arrives that may release entries. It does not notify when a lease runs
+    /// out; use [`Self::next_change`] for that.
     pub fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Grants the catalog a lease (R1) if this replica still leads in `term`, the term of the quorum's response.
+    /// Grants the catalog a lease until `backed_until`. A quorum must have confirmed this leader for that time, in
+    /// `term` (lease rule R1). Returns `None` if this replica no longer leads in `term`, or the time has passed.
     ///
-    /// The floor is read under the lock. So it is not below any index that was released before, because an index is
-    /// applied before it is released.
+    /// The lease's floor, the log index that the catalog must reach before it uses the lease, is at least the applied
+    /// index. That is read under the lock, so the floor is never below an index that has been released.
     pub fn grant(&self, term: u64, backed_until: MonotonicTime, committed: u64) -> Option<LeaseGrant> {
         let mut release = self.lock();
         if release.term() != Some(term) {
@@ -93,7 +99,7 @@ impl Gate {
         release.grant(backed_until, floor, self.clock.now())
     }
 
-    /// Records that the catalog has exposed everything up to `index`.
+    /// Records the catalog's report that it has exposed all entries up to `index`: no cache has older values any more.
     pub fn exposed(&self, index: u64) {
         self.lock().exposed(index);
         self.changed.send_replace(());
@@ -104,24 +110,24 @@ impl Gate {
         self.lock().catalog_exposed()
     }
 
-    /// The index up to which responses may be sent, now and later. It is at most the applied index, and so never above
-    /// the floor of a later grant.
+    /// The highest log index whose responses may be sent. It is at most the applied index. A later lease requires the
+    /// catalog to reach at least that index, so a release is never taken back.
     pub fn released(&self) -> u64 {
         let release = self.lock();
         release.released(self.state.applied_index(), self.clock.now())
     }
 
-    /// When [`Self::released`] may grow without an acknowledgement from the catalog.
+    /// The next time at which a lease ends, so that [`Self::released`] may grow without a reply from the catalog.
     pub fn next_change(&self) -> Option<MonotonicTime> {
         self.lock().next_change(self.clock.now())
     }
 
-    /// Converts a time of the gate's clock.
+    /// Converts a time of the gate's clock into an instant for tokio's timers.
     pub fn instant(&self, time: MonotonicTime) -> tokio::time::Instant {
         self.clock.instant(time).into()
     }
 
-    /// Waits until a read of `index` may be answered in the current term.
+    /// Waits until `index` is released, so that a read that shows the entries up to `index` may be answered.
     ///
     /// # Errors
     /// If this replica does not lead, or stops leading while waiting.

@@ -1,4 +1,5 @@
-//! What a replica knows about the catalog: which process it is, and how much it has delayed trades (R10).
+//! What a replica knows about the catalog, which is the *holder* of the leader's leases: which process it is, and how
+//! much it has delayed trades. A catalog that delays them too much gets no lease for a while (lease rule R10).
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +17,13 @@ use bazaar_server::{
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// New connections that wait for the publish task, which keeps only the newest.
+/// The most new links that may wait for the publish task. The task uses only the newest.
 const NEW_LINKS_MAX: usize = 4;
 
+/// A replica's end of the link over which it sends the catalog changed stocks and leases.
 pub type CatalogLink = Link<ReplicaToCatalog, CatalogToReplica>;
 
+/// Accepts the catalog's links, keeps a second catalog out, and decides whether the catalog is fast enough for a lease.
 pub struct CatalogHolder {
     pub(super) leases: LeaseConfig,
     clock: Clock,
@@ -28,23 +31,27 @@ pub struct CatalogHolder {
     known: Mutex<Known>,
 }
 
+/// The changing part of a [`CatalogHolder`]. An *incarnation* is a number that identifies one run of a catalog process.
 struct Known {
     /// The newest connection, open or not.
     link: Option<LinkSender<ReplicaToCatalog>>,
-    /// The incarnation that opened it.
+    /// The incarnation of the catalog that opened `link`.
     incarnation: u64,
     /// The incarnation that got the newest lease, and when all leases have ended.
     leased: (u64, MonotonicTime),
-    /// The last incarnation that was rejected, and until when it counts as running.
+    /// A second catalog whose link was rejected: its incarnation, and until when it is assumed to be running.
     rival: Option<(u64, MonotonicTime)>,
-    /// Until when the status remembers a gap in the renewals, so that a flapping link shows.
+    /// Until this time, the status reports that the catalog loses contact. A gap in its lease requests extends the
+    /// time, so that operators also see a link that fails only now and then.
     interrupted_until: MonotonicTime,
-    /// A moving average; `None` before this replica's first commit.
+    /// The moving average of the time from proposing an entry to applying it; `None` before the first proposal.
     commit_time: Option<Duration>,
+    /// Adds up how long trades have waited for the catalog, and suspends its leases if that is too much.
     budget: DelayBudget,
 }
 
 impl Known {
+    /// Describes the catalog for the delay budget: its round trip, and how long a trade usually takes without it.
     fn holder(&self, incarnation: u64) -> Holder {
         let round_trip = self.link.as_ref().and_then(LinkSender::round_trip).unwrap_or_default();
         Holder { incarnation, round_trip, usual: self.commit_time.unwrap_or(round_trip) }
@@ -52,7 +59,7 @@ impl Known {
 }
 
 impl CatalogHolder {
-    /// Also returns the accepted connections, for the publish task.
+    /// Creates the holder, and the queue from which the publish task takes the links that [`Self::connect`] accepts.
     pub fn new(leases: LeaseConfig, clock: Clock) -> (Arc<Self>, mpsc::Receiver<CatalogLink>) {
         let (links, accepted) = mpsc::channel(NEW_LINKS_MAX);
         let budget = DelayBudget::new(leases, clock.now());
@@ -68,7 +75,7 @@ impl CatalogHolder {
         (Arc::new(Self { leases, clock, links, known: Mutex::new(known) }), accepted)
     }
 
-    /// Replaces the catalog's connection.
+    /// Accepts a new link from the catalog process `incarnation`, and closes the previous link.
     ///
     /// # Errors
     /// `overloaded` while another catalog may hold a lease.
@@ -77,7 +84,7 @@ impl CatalogHolder {
         let may_be_leased = known.budget.silent_for(self.clock.now()) < self.leases.granted(self.leases.ttl());
         if known.link.is_some() && known.incarnation != incarnation && may_be_leased {
             // A second catalog would confirm changes that the first one does not show. A catalog that has only
-            // restarted loses nothing, because it is silent for as long (R6).
+            // restarted loses nothing by waiting, because it answers no lookups for as long after a start (R6).
             known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
             let text = "another catalog was connected less than a lease ago; if this lasts, stop one of them";
             return Err(ApiError::new(ErrorKind::Overloaded, text));
@@ -101,8 +108,9 @@ impl CatalogHolder {
         self.known.lock().link.is_some()
     }
 
-    /// Whether a second catalog tries to connect. An earlier leader may have chosen that one, so the connected catalog
-    /// cannot speak for all caches. Then none gets a lease, and entries are released by time alone (R3).
+    /// Whether a second catalog has recently tried to connect. An earlier leader may have served that one, so the
+    /// connected catalog cannot confirm a change for all caches. Then neither gets a lease, and entries are released
+    /// only by the end of the existing leases (lease rule R3).
     pub(super) fn has_rival(&self) -> bool {
         self.known.lock().rival.is_some_and(|(_, until)| self.clock.now() < until)
     }
@@ -113,10 +121,13 @@ impl CatalogHolder {
         known.commit_time = Some((known.commit_time.unwrap_or(took) * 3 + took) / 4);
     }
 
+    /// The average time from proposing an entry until it is applied; zero before the first proposal.
     pub(super) fn commit_time(&self) -> Duration {
         self.known.lock().commit_time.unwrap_or_default()
     }
 
+    /// Updates the delay budget, and notes if the catalog has stopped asking for leases. Call this at each renewal
+    /// interval.
     pub(super) fn tick(&self) {
         let mut known = self.known.lock();
         let now = self.clock.now();
@@ -126,7 +137,8 @@ impl CatalogHolder {
         }
     }
 
-    /// Records a request for a lease, and returns whether the budget allows one.
+    /// Records that the catalog has asked for a lease, and returns whether it may have one. It may not while it is
+    /// suspended for delaying trades, or while a second catalog is running.
     pub(super) fn admits(&self) -> bool {
         let mut known = self.known.lock();
         let holder = known.holder(known.incarnation);
@@ -139,13 +151,15 @@ impl CatalogHolder {
         admits && !self.has_rival()
     }
 
+    /// Records that the connected catalog has just been granted a lease of this duration.
     pub(super) fn granted(&self, duration: Duration) {
         let mut known = self.known.lock();
         let end = self.clock.now().plus(self.leases.granted(duration));
         known.leased = (known.incarnation, known.leased.1.max(end));
     }
 
-    /// Records that the catalog has acknowledged a change, which it could have done at `due`.
+    /// Records that the catalog has just acknowledged a change. The time since `due`, when it could have done so at the
+    /// earliest, counts as its delay. Too much delay suspends its leases.
     pub(super) fn acknowledged(&self, due: MonotonicTime) {
         let mut known = self.known.lock();
         let now = self.clock.now();
@@ -162,7 +176,8 @@ impl CatalogHolder {
         }
     }
 
-    /// A follower grants no leases, but a failover to it is slow unless the catalog reaches it.
+    /// The state of the catalog's link, for the health report of a follower. A follower grants no leases, but the link
+    /// still matters: without it, a failover to this replica would be slow.
     pub fn status_as_follower(&self) -> HolderStatus {
         let known = self.known.lock();
         let now = self.clock.now();
@@ -171,6 +186,7 @@ impl CatalogHolder {
         HolderStatus { problem, ..known.budget.status(round_trip, now) }
     }
 
+    /// The state of the catalog's link, for the health report of the leader: its round trip, and any problem.
     pub fn status(&self) -> HolderStatus {
         let has_rival = self.has_rival();
         let known = self.known.lock();

@@ -1,4 +1,5 @@
-//! Decides when an applied entry may be answered: the leader's side of the leases (rules R1 to R4). Without I/O.
+//! Decides when an applied entry may be answered. This is the leader's side of the leases, without I/O. The [parent
+//! module](super) explains the terms, and the rules R1 to R5 that the comments cite.
 //!
 //! A trade is answered only when no frontend can show the old quantity any more: the catalog has reported the entry as
 //! exposed, or every lease that allows the old value has expired.
@@ -17,17 +18,20 @@ struct Grant {
     end: MonotonicTime,
 }
 
-/// The leader's side of the leases in one term.
+/// Records the leases that the leader has granted to the catalog, and computes which log entries are *released*: their
+/// responses may be sent, because no cache can return an older quantity.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Release {
     config: LeaseConfig,
     /// The term in which this replica leads; `None` if it does not lead.
     term: Option<u64>,
-    /// Leases of an earlier leader may be valid until then (R4).
+    /// Until this time, the catalog may still hold a lease from an earlier leader. A new leader must wait for that
+    /// (R4).
     predecessors_until: MonotonicTime,
     /// Leases that may be valid, oldest first.
     grants: Vec<Grant>,
-    /// The highest index that the catalog has reported as exposed (R8). It stays true in later terms.
+    /// The highest index that the catalog has reported as exposed, which means that no cache has older values (R8).
+    /// Such a report stays true in later terms.
     exposed: u64,
 }
 
@@ -37,19 +41,21 @@ impl Release {
         Self { config, term: None, predecessors_until: MonotonicTime::ZERO, grants: Vec::new(), exposed: 0 }
     }
 
-    /// This replica won the election for `term`. The wait for earlier leases starts now, not at its candidacy (R4).
+    /// Records that this replica has won the election for `term`. It must now wait for the leases of earlier leaders to
+    /// end (R4). That wait starts at the victory, because the old leader could grant leases during the election.
     pub fn lead(&mut self, term: u64, now: MonotonicTime) {
         self.term = Some(term);
         // The quorum that elected this replica overlaps every quorum of an earlier leader, and rejects that leader from
-        // now on (Raft, sections 5.1 and 5.2). By R1, its leases therefore end within one TTL. The wait also covers this
-        // replica's own grants from earlier terms.
+        // now on (Raft, sections 5.1 and 5.2). A lease ends at most one TTL after a quorum has confirmed its granter
+        // (R1), so the old leases end within one TTL. The wait also covers this replica's own grants from earlier
+        // terms.
         let wait = self.config.granted(self.config.ttl());
         self.predecessors_until = now.plus(wait);
         self.grants.clear();
     }
 
-    /// A quorum has reported that no lease from before `term` lasts beyond `end` (R4). Returns whether that shortens
-    /// the wait.
+    /// Shortens a new leader's wait for the leases of earlier leaders (R4), because a quorum has reported that none of
+    /// those from before `term` lasts beyond `end`. Returns whether the wait has become shorter.
     pub fn earlier_leases_end(&mut self, term: u64, end: MonotonicTime) -> bool {
         let is_sooner = self.term == Some(term) && end < self.predecessors_until;
         if is_sooner {
@@ -63,19 +69,23 @@ impl Release {
         now < self.predecessors_until
     }
 
-    /// This replica no longer leads, so it releases nothing without the catalog's acknowledgement.
+    /// Records that this replica no longer leads. From now on, only the catalog's confirmation releases an entry.
     pub fn follow(&mut self) {
         self.term = None;
         self.grants.clear();
     }
 
+    /// The term in which this replica leads; `None` if it does not lead.
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
-    /// Grants a lease that lasts until `backed_until`: at most one TTL after the leader *sent* a message that a quorum has
-    /// acknowledged in this term (R1). `floor` must be applied here, and not below any released index. The grant is
-    /// recorded before it is sent (R3). Returns `None` if this replica does not lead, or that time has passed.
+    /// Records a lease for the catalog that lasts until `backed_until`, and returns it for sending. Returns `None` if
+    /// this replica does not lead, or that time has passed.
+    ///
+    /// `backed_until` must be at most one TTL after the leader *sent* a message that a quorum has acknowledged in this
+    /// term (R1). `floor` is the log index that the catalog must expose before it uses the lease (R2). It must be
+    /// applied here, and not below any released index.
     pub fn grant(&mut self, backed_until: MonotonicTime, floor: u64, now: MonotonicTime) -> Option<LeaseGrant> {
         self.term?;
         // A successor may have been elected right after the quorum responded, and it waits for only one TTL (R4). A full
@@ -91,7 +101,7 @@ impl Release {
         Some(LeaseGrant { duration, floor })
     }
 
-    /// Records that the catalog has exposed everything up to `index` (R8).
+    /// Records the catalog's report that it has exposed all entries up to `index`: no cache has older values (R8).
     pub fn exposed(&mut self, index: u64) {
         // A catalog that lost writes in a crash reports less than before. The earlier report still holds, because that
         // catalog is silent at first (R6), and must then catch up to the floor of a new lease (R2).
@@ -103,8 +113,11 @@ impl Release {
         self.exposed
     }
 
-    /// The highest index for which responses may be sent (R3, R4). It is at most `applied`, the last index that this
-    /// replica has applied. Later grants have at least that floor, so they cannot take a release back.
+    /// The highest log index whose responses may be sent. An entry is released when the catalog has confirmed it, or
+    /// when no lease is left under which the catalog could show an older state (R3, R4).
+    ///
+    /// The result is at most `applied`, the last index that this replica has applied. Later leases have at least that
+    /// floor, so they cannot take a release back.
     pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
         // The catalog exposes an index only when no cache has older values. That holds no matter who leads.
         let confirmed = self.exposed.min(applied);
@@ -121,15 +134,16 @@ impl Release {
         }
     }
 
-    /// When [`Self::released`] may next grow without an acknowledgement from the catalog, if ever.
+    /// The next time at which a lease ends, so that [`Self::released`] may grow without a reply from the catalog.
+    /// `None` if there is no such time, or this replica does not lead.
     pub fn next_change(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         self.term?;
         let ends = self.grants.iter().map(|grant| grant.end);
         ends.chain([self.predecessors_until]).filter(|time| *time > now).min()
     }
 
-    /// Removes what has no effect after `now`. Then equivalent states are equal, and the model checker visits them
-    /// once.
+    /// Forgets leases and waits that are over at `now`, without changing any later result. The model checker needs
+    /// this, so that states with the same future compare equal and are visited only once.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.retain(|grant| grant.end > now);
         self.grants.dedup();
@@ -139,7 +153,8 @@ impl Release {
     }
 }
 
-/// Whether an order read that shows everything up to `index` may be answered (R5).
+/// Whether a read that shows the entries up to `index` may be answered. Like a trade, it must wait for their release
+/// (R5), or a client could see an order and then the quantity from before it.
 pub fn read_may_be_answered(index: u64, released: u64) -> bool {
     index <= released
 }

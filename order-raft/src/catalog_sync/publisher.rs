@@ -4,8 +4,9 @@
 //! stocks that have changed since, or the whole inventory if it no longer knows which ones did. Committed entries never
 //! change, so nothing here depends on the term.
 //!
-//! That holds only within one log. If all replicas are set back to old disks, they use indexes and terms a second time. So
-//! a reply counts only if its checksum is that of this replica's stocks at the same index (R11).
+//! That holds only within one log. If all replicas are set back to old disks, they use the same indexes and terms again
+//! for other entries. So the catalog's reply has a checksum of its stocks, and counts only if this replica had the same
+//! stocks at that index (lease rule R11).
 
 use bazaar_protocol::{MonotonicTime, internal::PublishReply};
 use bazaar_shop::digest::StocksChecksum;
@@ -17,14 +18,14 @@ pub enum PublisherEvent {
     Leading(bool),
     /// Entries up to this index are applied here.
     Applied(u64),
-    /// The catalog responded to the call. `expected` is this replica's checksum at the index in the reply; `None` if it
-    /// has not applied that index yet, or no longer remembers it.
+    /// The catalog has replied to the call in flight. `expected` is the checksum of this replica's stocks at the index
+    /// in the reply; `None` if it has not applied that index yet, or no longer remembers it.
     Replied { reply: PublishReply, expected: Option<StocksChecksum> },
     /// This leader has applied all entries of earlier terms, and a quorum has acknowledged what it sent at this time.
     Confirmed(MonotonicTime),
-    /// The entries to send are no longer in memory.
+    /// The changes that [`PublisherEffect::SendAfter`] asked for are no longer in memory.
     Missing,
-    /// The catalog has opened a new connection, or has none any more. Either ends the call in flight.
+    /// The catalog has opened a new link (true), or its link has closed (false). Either ends the call in flight.
     Connected(bool),
 }
 
@@ -52,20 +53,23 @@ enum CatalogCopy {
     At(u64),
     /// Changes cannot bring the copy up to date.
     NeedsInventory,
-    /// The copy was at an index that this replica had not applied. That is usual right after an election.
+    /// At the time `since`, the copy was at an index that this replica had not applied. That is usual right after an
+    /// election.
     Ahead { index: u64, since: MonotonicTime },
-    /// The copy does not come from this log.
+    /// The copy does not come from this log, so the catalog must discard it.
     Foreign,
 }
 
+/// A call to the catalog that has not been answered yet.
 #[derive(Debug, Clone, Copy)]
 struct Call {
     sent_at: MonotonicTime,
-    /// What this replica had applied then.
+    /// The last log index that this replica had applied when it sent the call.
     applied: u64,
 }
 
-/// At most one call is in flight. Entries that are applied meanwhile share the next one, so batches grow with the load.
+/// Decides what the leader sends to the catalog next. At most one call is in flight. Entries that are applied meanwhile
+/// share the next call, so batches grow with the load.
 #[derive(Debug, Default)]
 pub struct Publisher {
     leading: bool,
@@ -74,13 +78,17 @@ pub struct Publisher {
     copy: CatalogCopy,
     connected: bool,
     in_flight: Option<Call>,
-    /// Whether the catalog has acknowledged a current state over this connection.
+    /// Whether the catalog has confirmed, over its current link, all that was applied when a call was sent. Until then
+    /// it gets no lease.
     caught_up: bool,
 }
 
 impl Publisher {
-    /// Handles an event. An effect that starts a call must be followed by at most one of [`PublisherEvent::Replied`] and
-    /// [`PublisherEvent::Missing`], and by neither after [`PublisherEvent::Connected`].
+    /// Handles an event, and returns what the caller must do.
+    ///
+    /// Every effect except [`PublisherEffect::Exposed`] starts a call. The caller ends that call once, with
+    /// [`PublisherEvent::Replied`] or [`PublisherEvent::Missing`]. [`PublisherEvent::Connected`] ends it too, and no
+    /// reply may be reported after that.
     pub fn step(&mut self, event: PublisherEvent, now: MonotonicTime) -> Vec<PublisherEffect> {
         let mut effects = Vec::new();
         match event {
@@ -102,7 +110,8 @@ impl Publisher {
             PublisherEvent::Applied(index) => self.applied = self.applied.max(index),
             PublisherEvent::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
             PublisherEvent::Confirmed(at) => {
-                // No successor existed when the catalog replied, so no leader of this log has published that index.
+                // A quorum has confirmed this leader after the catalog's reply, so no later leader existed then. The
+                // catalog's index is still not applied here, so no leader of this log can have published it.
                 if matches!(self.copy, CatalogCopy::Ahead { index, since } if since < at && index > self.applied) {
                     self.copy = CatalogCopy::Foreign;
                 }
@@ -117,6 +126,8 @@ impl Publisher {
         effects
     }
 
+    /// Ends the call in flight, and notes what the reply says about the catalog's copy. Returns how far the catalog has
+    /// exposed entries, but only if its checksum is the `expected` one.
     fn replied(
         &mut self,
         reply: &PublishReply,
@@ -149,12 +160,16 @@ impl Publisher {
         self.in_flight.map(|call| call.sent_at)
     }
 
-    /// The catalog has acknowledged everything that was sent before this time, and its lease must end at most one TTL
-    /// later (R10). `None` while it catches up: it could not use a lease, but trades would wait for its end.
+    /// The time before which the catalog has acknowledged everything that was sent. Its lease must end at most one TTL
+    /// after that time, so that it cannot delay a trade for longer (lease rule R10).
+    ///
+    /// Returns `None` while the catalog is catching up. It could not use a lease then, but trades would wait for its
+    /// end.
     pub fn acknowledged_until(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         if self.caught_up { Some(self.sent_at().unwrap_or(now)) } else { None }
     }
 
+    /// Starts the next call to the catalog, if one is needed and none is in flight.
     fn next_call(&mut self, now: MonotonicTime) -> Option<PublisherEffect> {
         if !self.leading || !self.connected || self.in_flight.is_some() {
             return None;

@@ -32,13 +32,16 @@ use crate::{
 /// Most changes that are merged into one call, approximately.
 const PUBLISH_CHANGES_MAX: usize = 16_384;
 
+/// The task that serves the catalog's link: it sends changed stocks and answers requests for a lease.
 pub struct PublishTask {
     pub state: Arc<ReplicatedState>,
     pub gate: Arc<Gate>,
     pub holder: Arc<CatalogHolder>,
-    /// Grants a lease that ends at most one TTL after the given time, if this replica may (R1).
+    /// Grants a lease that ends at most one TTL after the given time. Returns `None` unless this replica leads and a
+    /// quorum has recently confirmed that (lease rule R1).
     pub grant: Box<dyn Fn(MonotonicTime) -> Option<LeaseGrant> + Send + Sync>,
-    /// If this replica accepts trades: when it sent the newest message that a quorum has acknowledged.
+    /// Returns when this leader sent the newest message that a quorum has acknowledged; `None` if this replica does not
+    /// accept trades.
     pub confirmed_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
     pub clock: Clock,
 }
@@ -52,18 +55,20 @@ struct SentBatch {
     span: Option<Span>,
 }
 
+/// The state of a running [`PublishTask`].
 struct Publishing {
     task: PublishTask,
     publisher: Publisher,
     link: Option<CatalogLink>,
     sent: Option<SentBatch>,
+    /// The term in which this replica leads; `None` if it does not lead.
     leads: Option<u64>,
-    /// Since when applied entries wait for the catalog's next reply, across connections.
+    /// Since when applied entries have been waiting for the catalog's next reply. A new link does not reset this.
     waiting_since: Option<MonotonicTime>,
 }
 
 impl PublishTask {
-    /// Serves the newest of `links` until `shutdown`.
+    /// Runs until `shutdown`. Each link that arrives on `links` replaces the previous one.
     pub async fn run(self, mut links: mpsc::Receiver<CatalogLink>, shutdown: CancellationToken) {
         let mut term = self.gate.watch_term();
         // This replica may lead already, so handle the current term first.
@@ -101,6 +106,8 @@ impl PublishTask {
 }
 
 impl Publishing {
+    /// Does the periodic work: updates the delay budget, and tells the publisher when a quorum last confirmed this
+    /// leader.
     fn tick(&mut self) {
         self.task.holder.tick();
         if self.leads.is_some()
@@ -114,6 +121,7 @@ impl Publishing {
         }
     }
 
+    /// Tells the publisher if this replica has started or stopped leading. `leads` is the term in which it leads now.
     fn follow_term(&mut self, leads: Option<u64>) {
         if leads != self.leads {
             self.leads = leads;
@@ -124,12 +132,15 @@ impl Publishing {
         }
     }
 
+    /// Switches to a new link to the catalog, or to none. A call in flight on the old link counts as failed.
     fn set_link(&mut self, link: Option<CatalogLink>) {
         self.end_batch(Some("the connection closed"));
         self.link = link;
         self.step(PublisherEvent::Connected(self.link.is_some()));
     }
 
+    /// Handles the catalog's request for a lease. If no lease can be granted, there is no reply. `asked_at` is a
+    /// reading of the catalog's clock, which is sent back with the grant.
     fn renew(&self, asked_at: Duration) {
         let PublishTask { holder, grant, clock, .. } = &self.task;
         if !holder.admits() {
@@ -145,6 +156,8 @@ impl Publishing {
         }
     }
 
+    /// Handles the catalog's reply to the call in flight. The time that the catalog has `waited_for_frontends` does not
+    /// count as its own delay.
     fn replied(&mut self, reply: PublishReply, waited_for_frontends: Duration) {
         if self.publisher.sent_at().is_none() {
             tracing::warn!("the catalog replied although nothing was published; closing its connection");
@@ -162,6 +175,7 @@ impl Publishing {
         self.step(PublisherEvent::Replied { reply, expected });
     }
 
+    /// Passes an event to the publisher, and carries out the effects that it returns.
     fn step(&mut self, event: PublisherEvent) {
         let now = self.task.clock.now();
         for effect in self.publisher.step(event, now) {
@@ -194,7 +208,8 @@ impl Publishing {
         self.link.as_ref().expect("the publisher sends only while the catalog is connected")
     }
 
-    /// `contexts` are the requests that wait for the batch. The call appears in their traces.
+    /// Sends a batch of changes to the catalog. `contexts` are the requests that wait for it; the call appears in their
+    /// traces.
     fn send_batch(&mut self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) {
         let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
         let context = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
@@ -208,6 +223,7 @@ impl Publishing {
         }
     }
 
+    /// Reads all stocks on another thread, and sends them to the catalog.
     fn send_inventory(&self) {
         let state = Arc::clone(&self.task.state);
         let link = self.link().sender();
@@ -224,7 +240,7 @@ impl Publishing {
         }));
     }
 
-    /// Logs a slow or failed batch with the log indexes that it carried.
+    /// Records the duration of the batch in flight, if there is one, and logs the batch if it was slow or has failed.
     fn end_batch(&mut self, error: Option<&'static str>) {
         let Some(SentBatch { previous, through, sent_at, context, span }) = self.sent.take() else { return };
         let took = sent_at.elapsed();

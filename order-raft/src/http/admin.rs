@@ -62,6 +62,7 @@ pub struct Admin {
 }
 
 impl Admin {
+    /// This replica's state, as the source of a backup.
     pub(super) fn source(&self) -> backup::Source {
         let cluster_id = self.node.cluster_id().to_owned();
         backup::Source { state: Arc::clone(&self.state), cluster_id, replica: self.node.id() }
@@ -70,6 +71,8 @@ impl Admin {
 
 type Shared = State<Arc<Admin>>;
 
+/// Builds the routes of the admin listener. With TLS, each group admits only the kinds of processes that need it.
+/// Changes also pass the check for a token with the admin permission.
 pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     let admin = Arc::new(admin);
     let changes = OpenApiRouter::default()
@@ -104,6 +107,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     openapi::finish(routes, "Stock bazaar: order replica, admin", about)
 }
 
+/// Logs that the state cannot be read, and turns the fault into an internal error for the client.
 fn store_failed(fault: Fault) -> ApiFailure {
     tracing::error!(%fault, "cannot read the state");
     ApiFailure::new(ErrorKind::Internal, fault.to_string())
@@ -164,6 +168,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
     Ok(Outline(Data { data: view }))
 }
 
+/// Measures how much disk space the log and the state take. Blocks.
 fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
     // All files, because the newest entries are only in RocksDB's write-ahead log. A file can vanish meanwhile.
     let files = fs::read_dir(admin.data.join(LOG_FOLDER)).into_iter().flatten();
@@ -348,7 +353,8 @@ async fn change_members(
     Ok(JsonResponse(Data { data: admin.node.change_members(change).await? }))
 }
 
-/// The leader repeats the request if the first answer was lost.
+/// Handles `POST /admin/join` on a replica that is already a member. The leader repeats that request if the first
+/// response was lost.
 async fn join(
     State(admin): Shared,
     Json(request): Json<JoinRequest, ADMIN_BODY_BYTES_MAX>,
@@ -356,6 +362,8 @@ async fn join(
     joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
 }
 
+/// Handles `POST /admin/rejoin` on the leader. A replica whose log was damaged sends it, in order to become a member
+/// again.
 async fn rejoin(
     State(admin): Shared,
     requester: Requester,

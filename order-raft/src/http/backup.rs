@@ -42,7 +42,7 @@ use crate::{
 const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const REQUEST_BYTES_MAX: usize = 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// Chunks that are read ahead.
+/// The most chunks that are read from the disk before the client has taken them.
 const CHUNKS_WAITING_MAX: usize = 4;
 /// A stalled client is disconnected after this time, because its checkpoint occupies disk space and blocks other
 /// backups.
@@ -50,7 +50,7 @@ const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Chunk = io::Result<Bytes>;
 
-/// A state, and whose it is.
+/// A state that can be sent as a backup, with the cluster and the replica that its manifest names.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) state: Arc<state_machine::ReplicatedState>,
@@ -58,6 +58,7 @@ pub(crate) struct Source {
     pub(crate) replica: ReplicaId,
 }
 
+/// A backup that is being sent. It keeps the checkpoint, whose files the archive reads, from being deleted.
 struct Outgoing {
     archive: Archive<SnapshotDir>,
     checkpoint: TemporaryCheckpoint,
@@ -84,13 +85,15 @@ pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester
     respond(admin.source()).await
 }
 
-/// The route from which a damaged replica fetches a state. It works without Raft. `None` if the state cannot be opened.
+/// The route from which a damaged replica fetches this replica's state. It works without Raft. `source` is `None` if
+/// this replica has no state to offer, and all requests then fail.
 pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
     let route = Router::new().route(STATE_PATH, post(lend)).with_state(source);
     tls.only(|who| matches!(who, Identity::Replica(_)), route)
 }
 
-/// The caller repeats its request, so these checks come before the state is read.
+/// Sends this replica's state to a damaged replica, if the state is intact, new enough and small enough. The damaged
+/// replica repeats its request after each refusal, so these cheap checks come before the whole state is read.
 async fn lend(
     State(source): State<Option<Source>>,
     requester: Requester,
@@ -123,6 +126,7 @@ async fn lend(
     respond(source).await
 }
 
+/// Prepares a backup of `source`, and returns a response that streams it.
 async fn respond(source: Source) -> Result<Response, ApiFailure> {
     let prepared = spawn_blocking(move || prepare(&source)).await;
     let outgoing = prepared.unwrap_or_else(|error| Err(failed(&error.into())))?;
@@ -151,7 +155,8 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     Ok(Outgoing { archive, checkpoint })
 }
 
-/// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
+/// Builds the manifest of a backup. It reads the position and the totals from the checkpoint, because the replica may
+/// have applied more entries since.
 fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
     let LastApplied { last_applied, .. } = db.position()?;
@@ -194,13 +199,14 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
     let _ = spawn_blocking(move || drop(outgoing.checkpoint)).await;
 }
 
-/// Returns `None` at the end.
+/// Reads the next chunk of the backup; `None` at its end. Blocks.
 fn next_chunk(archive: &mut Archive<SnapshotDir>) -> io::Result<Option<Bytes>> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
     archive.take(CHUNK_BYTES).read_to_end(&mut chunk)?;
     if chunk.is_empty() { Ok(None) } else { Ok(Some(chunk.into())) }
 }
 
+/// Logs why a backup has failed, and turns the error into an internal error for the client.
 fn failed(error: &anyhow::Error) -> ApiFailure {
     tracing::error!(error = format!("{error:#}"), "backup failed");
     ApiFailure::new(ErrorKind::Internal, format!("backup failed: {error:#}"))

@@ -23,6 +23,7 @@ pub(super) fn update(admin: &Admin) {
     update_files(admin);
 }
 
+/// Sets the gauges for this replica's role, log positions and health.
 fn update_status(admin: &Admin) {
     let status = admin.node.status();
     let health = admin.node.health();
@@ -50,6 +51,7 @@ fn update_status(admin: &Admin) {
     QUORUM_ACK_AGE.gauge().set(age.unwrap_or(f64::NAN));
 }
 
+/// Sets the gauges for the lag of each other member. They are NaN unless this replica leads and knows the lag.
 fn update_members(node: &Node) {
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
     let leads = node.status().role == Role::Leader;
@@ -70,6 +72,7 @@ fn update_members(node: &Node) {
     }
 }
 
+/// Sets the gauges for the sizes of the log and the state, and for the age of the snapshot.
 fn update_files(admin: &Admin) {
     // Ignore read errors here; a database that needs the files reports them.
     if let Ok(bytes) = admin.log.file_bytes() {

@@ -29,18 +29,20 @@ use utoipa_axum::router::OpenApiRouter;
 use super::service::submit;
 use crate::node::Node;
 
-/// Each frontend needs two.
+/// The most links from frontends and the catalog that may be open at once. Each frontend needs two.
 const LINKS_MAX: usize = 2_048;
 /// Most concurrent calls per link. A frontend has far fewer, because it puts its requests into batches.
 const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
+/// What the handlers that accept links share.
 struct Links {
     node: Arc<Node>,
     slots: Pool,
     closing: CancellationToken,
 }
 
-/// The links end at `closing`.
+/// The routes at which frontends and the catalog open their links. The links for calls are closed when `closing` is
+/// cancelled.
 pub(super) fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> OpenApiRouter {
     let clients = OpenApiRouter::default().route(ClientHello::PATH, get(accept_client));
     let clients = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), clients);
@@ -50,6 +52,7 @@ pub(super) fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> 
     clients.merge(catalog).with_state(Arc::new(Links { node, slots, closing }))
 }
 
+/// Accepts the link over which the catalog gets changed stocks and leases, and hands it to the publish task.
 async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let node = &links.node;
     let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
@@ -58,6 +61,7 @@ async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Re
     Ok(response)
 }
 
+/// Accepts a link over which a frontend or the catalog sends operations and queries, and starts a task that serves it.
 async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let node = Arc::clone(&links.node);
     node.witnesses.note(&request, node.id());
@@ -82,6 +86,8 @@ struct LinkedClient {
 }
 
 impl LinkedClient {
+    /// Serves the link until it closes or the client leaves. It executes calls concurrently and answers health checks.
+    /// If `hello` asks for that, it also sends each change of this replica's status.
     async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
         let mut calls = FuturesUnordered::new();
         let mut status = self.node.watch_report();
@@ -117,16 +123,19 @@ impl LinkedClient {
         self.node.heard_warnings.lock().remove(&self.name(public));
     }
 
+    /// The client's name for operators. It includes the `public` address of a frontend, once that is known.
     fn name(&self, public: Option<SocketAddr>) -> String {
         public.map_or_else(|| self.who.to_string(), |address| format!("frontend {address}"))
     }
 
+    /// Records the state of this link in the list of frontends, if the client has told its `public` address.
     fn note(&self, public: Option<SocketAddr>, state: LinkState) {
         if let Some(address) = public {
             self.node.roster().note(address, state, self.link.round_trip(), Instant::now());
         }
     }
 
+    /// Executes a call, which submits operations or reads, and sends the reply over the link.
     async fn execute(&self, call: ToReplica) {
         match call {
             ToReplica::Submit(operations, caller) => {
@@ -140,7 +149,7 @@ impl LinkedClient {
         }
     }
 
-    /// The one way in which frontends and the catalog change the replicated state.
+    /// Submits the operations that have arrived over this link. The catalog may submit only changes of listings.
     async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         // Only frontends check the tokens of those who trade.
         if self.who == Identity::Catalog
@@ -152,6 +161,7 @@ impl LinkedClient {
         submit(&self.node, operations).await
     }
 
+    /// Executes queries, unless together they could return too many items.
     async fn read(&self, queries: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
         if queries.iter().map(Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
             return Err(ApiError::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));

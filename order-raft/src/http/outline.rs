@@ -9,10 +9,11 @@ use axum::{
 use serde::Serialize;
 use serde_json::{Serializer, ser::Formatter};
 
-/// Objects up to this depth have a line for each field, and so have the lists in them for each item.
+/// Fields of objects get their own line down to this depth of nesting. Items of lists get one down to one level deeper.
 const DEPTH_MAX: usize = 3;
 
-/// A JSON response. Indenting everything would take ten lines for each event.
+/// A JSON response in which only the outer levels are broken into lines. Full pretty-printing would take ten lines for
+/// each event.
 pub(super) struct Outline<T>(pub(super) T);
 
 impl<T: Serialize> Outline<T> {
@@ -31,12 +32,14 @@ impl<T: Serialize> IntoResponse for Outline<T> {
     }
 }
 
+/// A JSON formatter that starts a new, indented line for each field or item of the outer levels.
 #[derive(Default)]
 struct Lines {
     depth: usize,
 }
 
 impl Lines {
+    /// Writes the comma before a field or item, and starts a new line unless the nesting is deeper than `depth_max`.
     fn begin_item<W: Write + ?Sized>(&self, writer: &mut W, is_first: bool, depth_max: usize) -> io::Result<()> {
         writer.write_all(if is_first { b"" } else { b"," })?;
         if self.depth <= depth_max { write!(writer, "\n{}", "  ".repeat(self.depth)) } else { Ok(()) }

@@ -39,7 +39,8 @@ use crate::{http::LEADER_ERRORS, node::Node};
 
 type Shared = State<Arc<Node>>;
 
-/// `closing` is cancelled when the listener shuts down.
+/// Builds the routes of the service listener. The caller cancels `closing` when the listener shuts down, which closes
+/// the frontends' links.
 pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes {
     let trades = OpenApiRouter::default().routes(routes!(submit_trades));
     let trades = tls.only(|who| who == Identity::Frontend, trades);
@@ -53,7 +54,7 @@ pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes 
     openapi::finish(routes.merge(health_routes(node)).merge(liveness()), "Stock bazaar: order replica, service", about)
 }
 
-/// Also part of the admin listener.
+/// The routes `/ping`, `/health` and `/readyz`, which both the service listener and the admin listener have.
 pub fn health_routes(node: Arc<Node>) -> OpenApiRouter {
     OpenApiRouter::default().route("/ping", get(ping)).routes(routes!(health)).routes(routes!(ready)).with_state(node)
 }
@@ -172,7 +173,8 @@ async fn submit_trades(State(node): Shared, request: Request) -> Response {
     }
 }
 
-/// Fails if the trades were not decided. Their rejections are part of the response.
+/// Reads a request with one trade or a batch, and submits it. An error means that no decision is known. A trade that
+/// the shop rejects is not an error here, but part of the response.
 async fn answer_trades(node: &Arc<Node>, request: Request) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
     check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
@@ -181,7 +183,9 @@ async fn answer_trades(node: &Arc<Node>, request: Request) -> Result<Response, A
     submit_json(node, &request_headers, &body).await
 }
 
-/// Rejects required versions that may be those of another cluster, where they can stand for other prices.
+/// Checks a trade that requires a stock version. `named` is the cluster that the client sent with the version. After a
+/// restore, a version from the old cluster can stand for another price, so the trade is rejected unless the version is
+/// known to be from this cluster.
 fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     let own = node.cluster_id();
     if is_own(named, Some(own)) {
@@ -191,7 +195,8 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorKind::WrongCluster, message))
 }
 
-/// Takes one trade or a batch as JSON. Frontends use their links instead.
+/// Parses `body` as one trade or a batch, submits it, and builds the response. Frontends do not come this way; they use
+/// their links.
 async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8]) -> Result<Response, ApiFailure> {
     // A batch needs no key in the header, but an invalid one is still an error.
     let key = idempotency_key(request_headers)?;
@@ -228,7 +233,8 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
     Ok(response)
 }
 
-/// A body with `orders` is a batch. Decide this first, so that errors describe the right form.
+/// Whether a request body is a batch, which it is if it has the field `orders`. This is decided before the body is
+/// parsed, so that errors describe the right form.
 fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     #[derive(Deserialize)]
     struct Fields {
@@ -238,6 +244,8 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     Ok(orders.is_some())
 }
 
+/// Checks the size of a request, submits its operations, and waits for their decisions. Logs the request if it was
+/// slow.
 pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
     if operations.is_empty() || operations.iter().map(Operation::weight).sum::<usize>() > BATCH_TRADES_MAX {
         return Err(ApiError::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));

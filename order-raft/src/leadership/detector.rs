@@ -29,20 +29,22 @@ use crate::{
 
 /// The longest time between two checks of the leader.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// A check that is this late means that this replica was suspended, not that the leader is silent.
+/// If a check runs this much later than planned, this process was paused. The leader's silence during the pause then
+/// proves nothing.
 const CHECK_LATE: Duration = Duration::from_millis(80);
 
 /// How long a candidate waits for the status of the remaining voters, after a majority has lost the leader.
 const STATUS_WAIT: Duration = Duration::from_millis(20);
 
-/// Between two steps of an election that a voter can see, at most four syncs happen in a row: two on the candidate and two
-/// on a voter, each of which may wait for one that has already begun. This leaves room for slower ones.
+/// How many disk syncs one step of an election may take before Raft's timer starts another election. At most four
+/// happen in a row: two on the candidate and two on a voter, because each may first wait for a sync that has already
+/// begun. The rest is room for slow ones.
 const SYNCS_PER_ELECTION_STEP: u32 = 6;
-/// A voter waits this many more syncs for each voter with a higher id. Raft's random timeouts would all be over by then,
-/// and the votes would split.
+/// A voter waits this many more syncs for each voter with a higher id, so that they start elections one after the
+/// other. On slow disks, all their random timeouts are over by then, and they would otherwise split the vote.
 const SYNCS_PER_RANK: u32 = 2;
 
-/// The end of a voter's log, and its id. The highest one is the best candidate.
+/// Orders the voters as candidates: first by the last entry of their logs, then by id. The highest one goes first.
 type Rank = (Option<LogId>, RaftId);
 
 /// What a follower does about a lost leader.
@@ -58,8 +60,9 @@ enum ElectionAction {
     Wait,
 }
 
-/// `others` are the other voters that have lost the same leader. `voters` counts all voters, including that leader. A wrong
-/// decision costs an election but never an entry, because Raft still checks each vote.
+/// Decides whether this follower, which has lost its leader, should start an election. `own` is its rank, and `others`
+/// are the ranks of the other voters that have lost the same leader. `voters` counts all voters, including that leader.
+/// A wrong decision costs an election but never an entry, because Raft still checks each vote.
 fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
     assert!(others.iter().all(|(_, id)| *id != own.1), "a replica counts itself twice");
     if others.len() + 1 < voters / 2 + 1 {
@@ -111,15 +114,18 @@ impl FollowedLeader {
     }
 }
 
+/// The task that watches the leader, and starts an election when a majority has lost it.
 pub struct Detector {
     raft: OrderRaft,
     peers: Arc<Peers>,
     events: Arc<Events>,
-    /// The lost leader that this replica has tried to replace. If that fails, Raft's own timer starts the next election.
+    /// The vote that elected the lost leader, once this replica has tried to replace that leader. It tries only once;
+    /// if that fails, Raft's own timer starts the next election.
     campaigned_against: Option<Vote>,
-    /// Since when every check has given [`ElectionAction::CampaignSoon`].
+    /// Since when this replica has been waiting for the status of the remaining voters before it starts an election.
     waiting_since: Option<Instant>,
-    /// Raft's timer starts no election before this time, unless there has been a leader.
+    /// In a new cluster, Raft's timer is held until this time, so that the replica with the highest id can go first. It
+    /// is cleared when the time has come or a leader is known.
     first_election_at: Option<Instant>,
 }
 
@@ -178,7 +184,8 @@ impl Detector {
         shutdown.run_until_cancelled(watching).await;
     }
 
-    /// Whether Raft's timer may start an election now. With fast disks, the wait is far shorter than any election timeout.
+    /// Whether Raft's timer may start an election now. It is held back while an election in progress may still be
+    /// waiting for slow disks. With fast disks, that wait is far shorter than any election timeout.
     fn may_time_out(&mut self) -> bool {
         let metrics = self.raft.metrics();
         let report = metrics.borrow_watched();
@@ -199,7 +206,8 @@ impl Detector {
         }
     }
 
-    /// Starts an election if it is this replica's turn. Returns what its status must say.
+    /// Checks whether this replica has lost its leader, and starts an election if a majority agrees and this replica is
+    /// the best candidate. Returns the loss, which the other replicas must be told, or `None` if there is none.
     async fn check_leader(&mut self) -> Option<LostLeader> {
         let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
         let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
@@ -214,7 +222,8 @@ impl Detector {
         if vote != leader.vote {
             return None;
         }
-        // With another vote, a voter does not mean the same leader. One without a status counts as hearing it.
+        // A voter agrees only if it has lost the leader of the same term. A voter whose status is unknown is assumed to
+        // still hear the leader.
         let agrees = |id: &RaftId| {
             let lost = self.peers.get(*id).status()?.lost_leader.filter(|lost| lost.vote == vote)?;
             Some((lost.last_log_id, *id))

@@ -8,7 +8,8 @@ use std::{
 
 use crate::raft::types::RaftId;
 
-/// Most samples of the last log index. With one every 50 ms they cover the last few minutes.
+/// The most samples that are kept of how the leader's log has grown. With one every 50 ms they cover the last few
+/// minutes.
 const SAMPLES_MAX: usize = 4_096;
 /// A follower that lacks more log entries than this is behind. An event reports when it has caught up.
 const BEHIND_ENTRIES: u64 = 1_000;
@@ -30,10 +31,11 @@ pub struct CaughtUp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contact {
     Lost(RaftId),
-    /// With the length of the silence.
+    /// The follower answers again, after a silence of this length.
     Back(RaftId, Duration),
 }
 
+/// A period in which a follower has not answered.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     since: Instant,
@@ -41,6 +43,7 @@ struct Silence {
     reported: bool,
 }
 
+/// The progress of a follower that is far behind. Its *matched index* is the last entry that it is known to have.
 #[derive(Debug, Clone, Copy)]
 struct Behind {
     /// The matched index at `since`.
@@ -50,17 +53,18 @@ struct Behind {
     matched: u64,
 }
 
-/// The followers of one leader.
+/// What a leader tracks about its followers, in order to report which ones are silent or behind.
 #[derive(Debug, Default)]
 pub struct Followers {
-    /// The last log index over time, oldest first.
+    /// Samples of the leader's last log index, each with the time at which it was first seen, oldest first.
     samples: VecDeque<(u64, Instant)>,
     behind: BTreeMap<RaftId, Behind>,
     silent: BTreeMap<RaftId, Silence>,
 }
 
 impl Followers {
-    /// Takes the leader's last log index and the matched index of each follower. Returns the followers that caught up.
+    /// Records how far the followers are. `last` is the leader's last log index, and `matched` has the last index that
+    /// each follower has stored. Returns the followers that were far behind and have now caught up.
     pub fn update_progress(&mut self, last: u64, matched: &[(RaftId, u64)], now: Instant) -> Vec<CaughtUp> {
         // Only growth is recorded, so the samples are sorted by index, and each says when its index was first seen.
         if self.samples.back().is_none_or(|(index, _)| *index < last) {
@@ -73,7 +77,8 @@ impl Followers {
         matched.iter().filter_map(|(id, matched)| self.update_follower(*id, *matched, last, now)).collect()
     }
 
-    /// Takes whether each follower answered recently. Returns the changes.
+    /// Records for each follower whether it has answered recently. Returns the followers that have just been silent for
+    /// a second, and those that answer again after such a silence.
     pub fn update_contacts(&mut self, followers: &[(RaftId, bool)], now: Instant) -> Vec<Contact> {
         self.silent.retain(|id, _| followers.iter().any(|(known, _)| known == id));
         let mut contacts = Vec::new();
@@ -96,11 +101,13 @@ impl Followers {
         contacts
     }
 
-    /// Whether [`Contact::Lost`] was the last report about this follower.
+    /// Whether this follower has been reported as [`Contact::Lost`], and has not answered since.
     pub fn is_silent(&self, follower: RaftId) -> bool {
         self.silent.get(&follower).is_some_and(|silence| silence.reported)
     }
 
+    /// Tracks whether one follower, which has the log up to `matched`, is far behind the leader's index `last`. Returns
+    /// a report at the moment when it has caught up.
     fn update_follower(&mut self, id: RaftId, matched: u64, last: u64, now: Instant) -> Option<CaughtUp> {
         let lag = last.saturating_sub(matched);
         match self.behind.get_mut(&id) {
@@ -129,14 +136,16 @@ impl Followers {
         }
     }
 
-    /// For how long this leader has had an entry after `matched`, at least. Zero if it has none.
+    /// For how long, at least, a follower that has the log up to `matched` has been lacking an entry of this leader.
+    /// Zero if it lacks none.
     pub fn lacks_for(&self, matched: Option<u64>, now: Instant) -> Duration {
         let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
         self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
     }
 
-    /// The age of the entry after `matched` in the leader's log, in milliseconds; 0 if there is none. `None` if the
-    /// entry is older than the samples.
+    /// How far a follower lags in time: the age, in milliseconds, of the first entry that it lacks. The follower has
+    /// the log up to `matched`, and the leader up to `last`. Returns 0 if it lacks nothing, and `None` if that entry is
+    /// older than the samples.
     pub fn lag_ms(&self, matched: u64, last: u64, now: Instant) -> Option<u64> {
         if matched >= last {
             return Some(0);

@@ -15,15 +15,16 @@ use crate::raft::types::RaftId;
 const MISSED_CHECKS: u32 = 4;
 /// The leader waits at least this long, even if frontends check it more often.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// The time doubles with each handover, up to this.
+/// The wait before a handover doubles with each handover, up to this limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// After this time without a handover, the doubling starts over.
+/// After this time without a handover, the wait returns to its minimum.
 const BACKOFF_RESET: Duration = Duration::from_secs(600);
 /// For this time, a replica that frontends could not reach is not preferred as the leader.
 const AVOIDED_MIN: Duration = Duration::from_secs(600);
-/// The time doubles each time that frontends again cannot reach the replica, up to this.
+/// The time for which a replica is avoided doubles whenever frontends again cannot reach it, up to this limit.
 const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// Tracks contacts from frontends, and decides when a leader that none of them reaches should hand over.
 #[derive(Debug)]
 pub struct Frontends {
     pub roster: Roster,
@@ -45,6 +46,7 @@ struct Reachability {
     unreachable: BTreeMap<RaftId, Avoidance>,
 }
 
+/// A period in which a replica is not preferred as the leader, because frontends could not reach it.
 #[derive(Debug, Clone, Copy)]
 struct Avoidance {
     until: Instant,
@@ -52,7 +54,8 @@ struct Avoidance {
 }
 
 impl Frontends {
-    /// `check_interval` is the interval at which frontends check the leader.
+    /// Starts as if a frontend had just been heard. `check_interval` is the interval at which frontends check the
+    /// leader.
     pub fn new(check_interval: Duration) -> Self {
         let silence_min = SILENCE_MIN.max(check_interval * MISSED_CHECKS);
         let state = Reachability {
@@ -70,19 +73,21 @@ impl Frontends {
         self.state.lock().heard = Instant::now();
     }
 
-    /// Records that another replica offered to lead.
+    /// Records that the replica `by` has offered to lead, because a frontend reaches it but not this leader.
     pub fn offered(&self, by: RaftId) {
         self.state.lock().offer = Some(by);
     }
 
-    /// Called while this replica does not lead, because frontends need not reach it then.
+    /// Restarts the wait for a frontend, and drops any offer. Call this while the replica does not lead, because
+    /// frontends need not reach it then.
     pub fn reset(&self) {
         let mut state = self.state.lock();
         state.heard = Instant::now();
         state.offer = None;
     }
 
-    /// The replica that this leader should hand over to now. While any frontend reaches the leader, it ignores offers.
+    /// The replica that this leader should hand over to now, if any. That requires an offer from the replica, and a
+    /// long enough time in which no frontend has reached this leader. The call uses up the offer.
     pub fn successor(&self, now: Instant) -> Option<RaftId> {
         let mut state = self.state.lock();
         // Silence alone proves nothing: perhaps no frontend runs. An offer shows that one runs and reaches another
@@ -101,7 +106,8 @@ impl Frontends {
         Some(offer)
     }
 
-    /// Records that a frontend cannot reach `leader`.
+    /// Records that a frontend cannot reach `leader`. That replica is then not preferred as the leader for ten minutes,
+    /// and for longer if it happens again.
     pub fn note_unreachable(&self, leader: RaftId, now: Instant) {
         let mut state = self.state.lock();
         let duration = match state.unreachable.get(&leader) {

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use crate::raft::types::RaftId;
 
-/// The preferred replica must be healthy for this time without interruption.
+/// A leader hands over to the preferred replica only after that replica has been healthy for this long.
 const HEALTHY_MIN: Duration = Duration::from_secs(3);
-/// The time doubles with each failed attempt, up to this.
+/// The required time of health doubles with each failed handover, up to this limit.
 const HEALTHY_MAX: Duration = Duration::from_secs(60);
 
-/// The preferred replica, as its leader sees it.
+/// Decides when a leader hands over to the replica that the configuration prefers.
 #[derive(Debug)]
 pub struct Preference {
     /// The preferred replica, and since when it has been healthy.
@@ -25,8 +25,9 @@ impl Default for Preference {
 }
 
 impl Preference {
-    /// Takes the replica that is preferred to the leader, if it is healthy. Returns the replica to hand over to now.
-    /// Further calls mean that the attempt failed, because only a leader calls this.
+    /// Records which preferred replica is healthy now, if any. Returns that replica once it has been healthy for long
+    /// enough, and the leader should then hand over. Only a leader calls this, so a later call means that the handover
+    /// has failed, and the next wait is twice as long.
     pub fn update(&mut self, preferred: Option<RaftId>, now: Instant) -> Option<RaftId> {
         // Any interruption restarts the wait. Otherwise a replica that crashes in a loop would get the leadership after
         // each start, and take it down again.
@@ -51,35 +52,42 @@ impl Preference {
     }
 }
 
-/// A follower must be better placed for this time without interruption. It doubles with each handover, up to
-/// [`BETTER_MAX`]: if it is the leader's own traffic that slows its link, every follower looks better.
+/// A leader hands over to a follower that is closer to a quorum only after that has been so for this long. The time
+/// doubles with each handover, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the leader's own
+/// traffic that slows its links, because then every follower looks closer.
 const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
+/// After this time without a handover, the wait returns to [`BETTER_MIN`].
 const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
-/// A smaller gain is not worth an election.
+/// The least by which a handover must shorten the round trip to a quorum. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
-/// Compares the leader's round trip to a quorum with that of its best follower. It outlives terms.
+/// Decides when a leader hands over to a follower that has a much shorter round trip to a quorum. It is kept from one
+/// term to the next, so that repeated handovers become rarer.
 #[derive(Debug, Default)]
 pub struct Placement {
+    /// Since when a follower has been much closer to a quorum, without interruption.
     better_since: Option<Instant>,
-    /// The last handover, and how long a follower had to be better for it.
+    /// When this replica last decided to hand over, and how long it had waited before that.
     moved: Option<(Instant, Duration)>,
     /// The moving average of how late this process runs its timers.
     lateness: Duration,
 }
 
 impl Placement {
+    /// Records how late a timer of this process has fired. A busy process measures round trips as too long, and
+    /// [`Self::should_move`] allows for that.
     pub fn note_lateness(&mut self, lateness: Duration) {
         self.lateness = (self.lateness * 7 + lateness) / 8;
     }
 
-    /// There is nothing to compare right now.
+    /// Restarts the wait for a handover. Call this when there is no closer follower, or no round trip to compare.
     pub fn interrupt(&mut self) {
         self.better_since = None;
     }
 
-    /// Whether a leader that reaches a quorum in `own` should now hand over to a follower that does in `theirs`.
+    /// Whether the leader should hand over now. `own` is its round trip to a quorum, and `theirs` is that of its best
+    /// follower. The leader's must have been more than twice as long for some time.
     pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
         // A busy leader measures long round trips, because a probe waits for its thread several times. Any successor
         // would be as busy.

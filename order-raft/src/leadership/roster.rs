@@ -9,11 +9,12 @@ use std::{
 use bazaar_protocol::api::frontends::{FrontendLink, LinkState};
 use parking_lot::Mutex;
 
-/// Further frontends work, but are not listed.
+/// The most frontends that are listed. Further ones work all the same.
 const FRONTENDS_MAX: usize = 1_024;
-/// How long a frontend without a link is listed, unless a new one replaces it.
+/// A frontend that has not been heard for this long is removed from the list.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
+/// The frontends that have recently checked this replica's health, by their public address.
 #[derive(Debug)]
 pub struct Roster {
     started: Instant,
@@ -33,7 +34,7 @@ impl Roster {
         Self { started, frontends: Mutex::default() }
     }
 
-    /// For how long frontends could have connected.
+    /// For how long this list has been kept. A short time explains why a frontend may still be missing from it.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
@@ -55,8 +56,8 @@ impl Roster {
         frontends.insert(address, RosterEntry { first_heard, last_heard, state, round_trip });
     }
 
-    /// A silent frontend counts as replaced, and is left out, if a new address has appeared since. A container that
-    /// is started again usually gets another address.
+    /// The frontends to show to an operator. A silent one is left out if a new address has appeared since it was last
+    /// heard, because a container that is started again usually gets another address.
     pub fn list(&self, now: Instant) -> Vec<FrontendLink> {
         let frontends = self.frontends.lock();
         let newest = frontends.values().map(|entry| entry.first_heard).max();

@@ -35,8 +35,8 @@ pub enum Action {
     Begin(String),
 }
 
-/// Checks whether the replica may do a step. A replica must not join under the incarnation of an earlier data
-/// directory, because it may have voted before it lost that directory.
+/// Decides what a replica must do for a step of `bazaar init`, or rejects the step. A plan that names an earlier data
+/// directory of this replica is rejected, because the replica may have voted before it lost that directory.
 pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, ApiError> {
     let (BootstrapStep::Prepare(plan) | BootstrapStep::Begin(plan)) = step;
     let id = identity.replica_id;
@@ -70,7 +70,7 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
     }
 }
 
-/// What `bazaar init` needs to begin a bootstrap, or to continue an interrupted one.
+/// This replica's progress in a bootstrap. `bazaar init` reads it to begin one, or to continue an interrupted one.
 pub(crate) fn view(identity: &Identity, witnesses: &Witnesses) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
@@ -82,8 +82,9 @@ pub(crate) fn view(identity: &Identity, witnesses: &Witnesses) -> BootstrapView 
     }
 }
 
-/// Writes the first entry of a new cluster, which lists its members. Returns whether this replica is one of the first
-/// members and has no entry of any leader yet, as also after a restore.
+/// Writes the first log entry of a new cluster, which lists its members, unless the log has been begun before. Returns
+/// whether the cluster is still new: this replica is one of the first members, and has no entry from any leader yet.
+/// That is also true at the first start after a restore.
 ///
 /// All members write the same entry, so it does not matter which one leads first. openraft's `initialize` writes it too,
 /// but would start an election on every replica.
@@ -102,8 +103,8 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
     Ok(identity.starts == 1 || log.bounds().last.is_some_and(|last| last.index == 0))
 }
 
-/// The members with which this replica may start a log. `None` if it joined an existing cluster, because the leader
-/// then sends the log.
+/// The members for the first entry of this replica's log. `None` if the replica has joined an existing cluster, because
+/// the leader then sends it the log.
 fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
     // With `--bootstrap` or after a restore there is no plan. All members derive the same ids from the configuration.
     if identity.raft_id() == RaftId::initial(identity.replica_id) {

@@ -21,29 +21,32 @@ use crate::raft::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 // Otherwise a damaged field name would look like a missing field.
+/// Which replica of which cluster a data directory belongs to. It is stored in `identity.json`.
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     /// `None` until the replica has joined a cluster.
     pub cluster_id: Option<String>,
     pub replica_id: ReplicaId,
-    /// Differs for each data directory, see [`RaftId`].
+    /// Tells this data directory from earlier ones of the same replica: see [`RaftId`].
     pub incarnation: u64,
-    /// The number of starts.
+    /// How often a replica has started with this identity.
     pub starts: u64,
-    /// The log was created. If it has no owner later, it was lost and replaced by a new one.
+    /// Whether the Raft log has been created. If so, a log without an owner means that the real one was lost.
     pub has_log: bool,
     /// The plan to which this replica agreed. The cluster starts when all members have agreed (ADR 0010).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_plan: Option<BootstrapPlan>,
-    /// A repair created this identity, so the replica asks the leader to add it until it is a voter.
+    /// Whether a repair has created this identity. The replica then asks the leader to add it, until it is a voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejoins: bool,
 }
 
 impl Identity {
-    /// Loads the identity from a data directory and counts the start. In a new directory, creates an identity: a member
-    /// of the cluster `bootstrap`, or a replica that waits to join one. The latter gets a new incarnation, because a
-    /// replica with the same number may have voted before.
+    /// Loads the identity from a data directory, checks it against the arguments, and counts the start.
+    ///
+    /// In a new directory it creates an identity. With `bootstrap`, the replica is a first member of that cluster.
+    /// Without, it must wait to join one, and gets a new incarnation, because a replica with the same number may have
+    /// voted before.
     pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
         let has_run = [LOG_FOLDER, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
@@ -114,7 +117,8 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Durably creates a new incarnation of a member whose files were set aside.
+    /// Durably creates a new identity for a replica whose damaged log was set aside. It has a new incarnation, so the
+    /// cluster must add it as a new member.
     pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
         let cluster_id = Some(cluster_id);
         let incarnation = new_incarnation();
@@ -122,6 +126,7 @@ impl Identity {
             .save(data)
     }
 
+    /// Checks that this identity, read from the directory `data`, fits the options `--id` and `--bootstrap`.
     fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<()> {
         let data = data.display();
         if self.replica_id != replica_id {
@@ -152,6 +157,7 @@ impl Identity {
         serde_json::from_slice(&fs::read(data.join(IDENTITY_FILE)).ok()?).ok()
     }
 
+    /// The id under which Raft knows this replica: its number and its incarnation.
     pub fn raft_id(&self) -> RaftId {
         RaftId { replica: self.replica_id, incarnation: self.incarnation }
     }
@@ -171,7 +177,7 @@ impl Identity {
         self.change(data, |identity| identity.has_log = true)
     }
 
-    /// Changes the identity in memory only after the file is written.
+    /// Applies `change` and saves the identity. If saving fails, the identity in memory stays as it was.
     fn change(&mut self, data: &Path, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut changed = self.clone();
         change(&mut changed);
@@ -187,7 +193,8 @@ impl Identity {
     }
 }
 
-/// 48 random bits, but never 0, which is the incarnation of members that were bootstrapped by flag or restored.
+/// A random incarnation of 48 bits. It is never 0, which is reserved for members that were started with `--bootstrap`
+/// or restored from a backup.
 fn new_incarnation() -> u64 {
     let (random, _) = Uuid::new_v4().as_u64_pair();
     (random >> 16).max(1)

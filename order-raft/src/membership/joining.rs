@@ -14,10 +14,12 @@ use futures::{StreamExt, stream::FuturesUnordered};
 pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
 /// Pause between two requests to the other replicas.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(250);
-/// The leader continues a membership change after this time, and the next request finds it done.
+/// How long a request to rejoin waits for its response. The leader continues the membership change after this timeout,
+/// and a later request finds it done.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Answers a [`JoinRequest`]. A repeated request of the same cluster succeeds.
+/// Builds the response to a leader's [`JoinRequest`]. `own` is the cluster to which this replica now belongs. The
+/// request succeeds if it names that cluster, so the leader may repeat it.
 pub(crate) fn join_reply(
     id: ReplicaId,
     incarnation: u64,
@@ -31,7 +33,8 @@ pub(crate) fn join_reply(
     Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
 }
 
-/// Sends a request to all other replicas in the configuration, because the sender does not know which one leads.
+/// Sends a repairing replica's request to the leader, and returns the reply. The sender does not know which replica
+/// leads, so it asks all others in the configuration. An error tells an operator what the repair is waiting for.
 pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
     let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
     let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();

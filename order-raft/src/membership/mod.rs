@@ -50,7 +50,8 @@ pub(crate) fn is_quorum(membership: &StoredMembership, replicas: &BTreeSet<RaftI
     !sets.is_empty() && sets.iter().all(|voters| voters.intersection(replicas).count() > voters.len() / 2)
 }
 
-/// The smallest value that all members of some quorum stay at or below; `None` if those with a value are no quorum.
+/// The lowest value that a whole quorum stays at or below. For example, if three voters have round trips of 0, 5 and 80
+/// ms, the result is 5 ms. Returns `None` if the voters that have a value are no quorum.
 pub(crate) fn quorum_value<T: Ord + Copy>(
     membership: &StoredMembership,
     value: impl Fn(RaftId) -> Option<T>,

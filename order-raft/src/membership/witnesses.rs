@@ -1,4 +1,4 @@
-//! Tells a first start from lost disks (ADR 0027).
+//! Tells the first start of a cluster from a start after all its disks were lost (ADR 0027).
 //!
 //! A replica with an empty data directory cannot know whether a cluster has run at its address. The catalog and running
 //! frontends do know, and they name their cluster whenever they try to open a link.
@@ -13,24 +13,27 @@ use bazaar_protocol::{ReplicaId, internal::ClientHello};
 use bazaar_server::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
-/// A process that is refused calls again within a second. One that stays away for this long has stopped.
+/// How long a call is remembered. A process whose link is refused calls again within a second, so one that stays away
+/// for this long has stopped.
 const FORGET_AFTER: Duration = Duration::from_secs(3);
 
 /// The cluster that a process has named, and when.
 type Call = (Option<String>, Instant);
 
+/// A kind of process that may remember an earlier cluster at this replica's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Witness {
     Catalog,
     Frontend,
 }
 
-/// The last call of each kind of process.
+/// Remembers which cluster the catalog and the frontends named when they last tried to open a link to this replica.
 #[derive(Debug, Default)]
 pub(crate) struct Witnesses(Mutex<BTreeMap<Witness, Call>>);
 
 impl Witnesses {
-    /// Records a request for a link to the replica `own`, whether that is accepted or not.
+    /// Records which cluster a request for a link names, whether the link is then accepted or not. `own` is this
+    /// replica's number; requests for another replica are ignored.
     pub(crate) fn note(&self, request: &Request, own: ReplicaId) {
         let Ok(hello) = Hello::<ClientHello>::of_any_cluster(request, Identity::Replica(own)) else { return };
         let witness = match hello.from {
@@ -42,16 +45,17 @@ impl Witnesses {
         self.0.lock().insert(witness, (hello.cluster, Instant::now()));
     }
 
+    /// Whether a process of this kind has asked for a link within the last few seconds.
     pub(crate) fn hears(&self, witness: Witness) -> bool {
         self.0.lock().get(&witness).is_some_and(|(_, at)| at.elapsed() < FORGET_AFTER)
     }
 
-    /// The cluster that a running process of this kind expects.
+    /// The cluster that a process of this kind has named within the last few seconds, if any.
     pub(crate) fn expected_by(&self, witness: Witness) -> Option<String> {
         self.0.lock().get(&witness).filter(|(_, at)| at.elapsed() < FORGET_AFTER)?.0.clone()
     }
 
-    /// The cluster that any running process expects.
+    /// The cluster that the catalog has recently named, or else the one that a frontend has.
     pub(crate) fn expected(&self) -> Option<String> {
         self.expected_by(Witness::Catalog).or_else(|| self.expected_by(Witness::Frontend))
     }

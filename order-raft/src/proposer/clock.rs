@@ -1,4 +1,5 @@
-//! The time that a leader writes into its entries: the median of the replicas' clocks (ADR 0020).
+//! The time that a leader writes into its entries (ADR 0020). Holds expire by that time, so one wrong clock must not
+//! decide it. The replicas tell each other their clocks, and the leader uses the median if its own clock is far off.
 
 use std::{
     collections::BTreeMap,
@@ -13,39 +14,47 @@ use parking_lot::Mutex;
 /// time that they travel.
 const AGREEMENT_MS: u64 = 1_000;
 
-/// A reading that arrives this long after an event was not already under way at that event.
+/// The longest time that a clock reading is assumed to travel. A reading that arrives later than this after a jump of
+/// our clock was taken after that jump.
 const TRAVEL_MAX: Duration = Duration::from_millis(200);
-/// Readings arrive several times a second.
+/// How often [`ClusterClock::settle`] checks before it gives up. That takes about a second, in which several new
+/// readings should arrive.
 const SETTLE_ATTEMPTS_MAX: usize = 100;
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
+/// The wall-clock time on which the replicas agree: this machine's clock, unless it is more than a second from the
+/// median of all their clocks.
 #[derive(Debug, Default)]
 pub struct ClusterClock(Mutex<Readings>);
 
+/// What this replica knows about the clocks of the others.
 #[derive(Debug, Default)]
 struct Readings {
-    /// The last reading of each other replica's clock, and when it arrived. The monotonic clock advances a reading, so it
-    /// stays useful while its replica is down.
+    /// The last reading of each other replica's clock, and when it arrived. Adding the time since then gives an
+    /// estimate of that clock, even while its replica is down.
     others: BTreeMap<ReplicaId, (Timestamp, Instant)>,
-    /// By how many milliseconds the own clock is ahead of the majority, and since when.
+    /// Set while our clock disagrees with the median: how many milliseconds it is ahead (negative if behind), and when
+    /// that was first noticed.
     overruled: Option<(i64, Instant)>,
 }
 
 impl Readings {
-    /// The other clocks as they are `now`, each with the arrival of its reading.
+    /// Estimates what each other clock shows at `now`. Each estimate comes with the time at which its reading arrived.
     fn advanced(&self, now: Instant) -> impl Iterator<Item = (Timestamp, Instant)> {
         self.others.values().map(move |(time, arrived)| (time.plus(now.saturating_duration_since(*arrived)), *arrived))
     }
 
+    /// The median of all clocks, if our reading `own` is too far from it; `None` if our clock can be used.
     fn correction(&self, own: Timestamp, now: Instant) -> Option<Timestamp> {
         let median = median(own, self.advanced(now).map(|(time, _)| time).collect());
         if agree(median, own) { None } else { Some(median) }
     }
 
-    /// Whether the own clock is overruled only by old readings.
+    /// Whether our clock disagrees with the median, and no fresh reading has confirmed the disagreement yet.
     ///
-    /// Then either it has jumped, or all replicas have slept, as on a laptop: the monotonic clock stands still meanwhile,
-    /// so the old readings are behind. Only a new reading tells the two apart.
+    /// There are two possible causes. Our clock may have jumped. Or all replicas have slept, as on a laptop: the
+    /// monotonic clock stands still meanwhile, so our estimates of the other clocks are behind. Only a new reading
+    /// tells the two apart.
     fn is_in_doubt(&mut self, own: Timestamp, now: Instant) -> bool {
         let Some(majority) = self.correction(own, now) else {
             self.overruled = None;
@@ -61,12 +70,14 @@ impl Readings {
 }
 
 impl ClusterClock {
+    /// The time for a new log entry: this machine's clock, or the median of all clocks if ours is far from it.
     pub fn now(&self) -> Timestamp {
         let own = Timestamp::of(SystemTime::now());
         self.correction(own).unwrap_or(own)
     }
 
-    /// The time of the majority, if it says that this reading of the own clock is wrong.
+    /// Checks `own`, a reading of this machine's clock. Returns the median of all clocks if `own` is more than a second
+    /// from it, and otherwise `None`.
     pub fn correction(&self, own: Timestamp) -> Option<Timestamp> {
         self.0.lock().correction(own, Instant::now())
     }
@@ -76,7 +87,8 @@ impl ClusterClock {
         self.0.lock().is_in_doubt(Timestamp::of(SystemTime::now()), Instant::now())
     }
 
-    /// Waits until the time is not in doubt. Otherwise a new hold could get a deadline that has already passed.
+    /// After a jump of this machine's clock, waits up to a second for another replica to tell the time. Otherwise a new
+    /// hold could get a deadline that has already passed. Usually it returns at once.
     ///
     /// # Errors
     /// `no_quorum` if no reading arrives.
@@ -91,6 +103,7 @@ impl ClusterClock {
         Err(ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied))
     }
 
+    /// Records that the clock of another replica showed `time`, in a message that `arrived` at the given instant.
     pub fn heard(&self, replica: ReplicaId, time: Timestamp, arrived: Instant) {
         self.0.lock().others.insert(replica, (time, arrived));
     }
@@ -105,7 +118,8 @@ fn agree(one: Timestamp, other: Timestamp) -> bool {
     one.millis().abs_diff(other.millis()) <= AGREEMENT_MS
 }
 
-/// Of an even number of clocks, this is the one of the middle two that is closer to `own`.
+/// The median of `times` and `own`. With an even number of clocks, it is whichever of the middle two is closer to
+/// `own`.
 fn median(own: Timestamp, mut times: Vec<Timestamp>) -> Timestamp {
     times.push(own);
     times.sort_unstable();

@@ -37,10 +37,11 @@ use bazaar_shop::order::Decision;
 
 /// Most entries that are proposed but not applied yet.
 const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
-/// While so many items are proposed but not applied, only small requests are proposed. Two full entries keep the replicas
-/// busy. More would only delay other requests, heartbeats and health checks.
+/// While this many items (trades, or lines of baskets) are proposed but not applied, only small requests are proposed.
+/// Two full entries keep the replicas busy. More would only delay other requests, heartbeats and health checks.
 const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
-/// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
+/// A request with at most this many items is small, and may overtake larger ones that wait for room. The limit is so
+/// low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
 /// Most items (trades, or lines of baskets) that wait for an entry or a response.
 const PENDING_ITEMS_MAX: usize = 262_144;
@@ -53,16 +54,17 @@ pub type ProposalKey = u64;
 /// The input of [`Proposer::step`].
 #[derive(Debug)]
 pub enum ProposerEvent {
-    /// A request arrived. `items` is the sum of the weights of its operations.
+    /// A request has arrived with this many operations. `items` is its size: a trade counts as one, and a basket as the
+    /// number of its lines.
     Submit { request: RequestKey, operations: usize, items: usize },
     /// A proposal's entry was committed and applied, with one decision per operation.
     Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
-    /// A proposal failed. Its entry may still be applied.
+    /// Raft has returned an error for a proposal. Its entry may still be committed by another leader.
     ProposalFailed { proposal: ProposalKey },
-    /// Everything up to this index may be answered.
+    /// The entries up to this index are released: no cache has older quantities, so their requests may be answered.
     Released(u64),
-    /// This replica started or stopped leading, or its term changed. The outcome of applied entries that are not
-    /// released is reported as unknown.
+    /// This replica has started (true) or stopped (false) leading, or leads in a new term. Requests whose entries are
+    /// applied but not released are answered with "outcome unknown".
     Leading(bool),
 }
 
@@ -79,6 +81,7 @@ pub enum ProposerEffect {
     Overloaded { request: RequestKey },
 }
 
+/// A request that has not been answered yet. The proposer knows only its size; the task keeps its operations.
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
     request: RequestKey,
@@ -86,12 +89,14 @@ struct Waiting {
     items: usize,
 }
 
+/// An applied entry that waits for its release, with the decisions for all its requests in order.
 #[derive(Debug)]
 struct Applied {
     requests: Vec<Waiting>,
     decisions: Vec<Decision>,
 }
 
+/// Decides which requests share a log entry, and when each request is answered. It does no I/O.
 #[derive(Debug, Default)]
 pub struct Proposer {
     /// Requests that wait for an entry.
@@ -108,12 +113,13 @@ pub struct Proposer {
 }
 
 impl Proposer {
+    /// Handles an event, and returns what the caller must do: the entries to propose and the responses to send.
     pub fn step(&mut self, event: ProposerEvent) -> Vec<ProposerEffect> {
         let mut effects = Vec::new();
         match event {
             ProposerEvent::Submit { request, operations, items } => {
-                // A request must leave room for another of its size. So the batches of some frontends are rejected
-                // before the single trades of others.
+                // A request may take at most half of the remaining room. So when the queue fills up, large batches are
+                // rejected first, and single trades still get in.
                 if items > (PENDING_ITEMS_MAX - self.items) / 2 {
                     return vec![ProposerEffect::Overloaded { request }];
                 }
@@ -123,7 +129,8 @@ impl Proposer {
             ProposerEvent::Applied { proposal, index, decisions } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 if self.leading {
-                    // The outcome is final, but a cache may still show the old quantity (R5).
+                    // The outcome is final, but a cache may still show the old quantity, so the response must wait
+                    // (R5).
                     self.applied.insert(index, Applied { requests, decisions });
                 } else {
                     // A replica that does not lead releases nothing.
@@ -150,11 +157,12 @@ impl Proposer {
         effects
     }
 
-    /// The lowest applied index that is not released.
+    /// The index of the oldest applied entry that waits for its release; `None` if no entry waits.
     pub fn waits_for(&self) -> Option<u64> {
         self.applied.first_key_value().map(|(index, _)| *index)
     }
 
+    /// Answers these requests with "outcome unknown", and frees their room.
     fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<ProposerEffect>) {
         for waiting in requests {
             self.items -= waiting.items;
@@ -162,6 +170,7 @@ impl Proposer {
         }
     }
 
+    /// Answers the requests of all released entries. Each request gets the decisions about its own operations.
     fn answer_released(&mut self, effects: &mut Vec<ProposerEffect>) {
         while let Some(first) = self.applied.first_entry()
             && *first.key() <= self.released
@@ -177,6 +186,7 @@ impl Proposer {
         }
     }
 
+    /// Turns queued requests into proposals for as long as the pipeline has room.
     fn propose(&mut self, effects: &mut Vec<ProposerEffect>) {
         while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
             let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();

@@ -21,7 +21,7 @@ use crate::{
     state_machine::{ReplicatedState, adapter::OrderRaft},
 };
 
-/// A request for the proposer.
+/// A request for the proposer: operations that go into one log entry, and the channel for the response.
 #[derive(Debug)]
 pub struct Submission {
     pub operations: Vec<Operation>,
@@ -30,10 +30,11 @@ pub struct Submission {
     pub reply: oneshot::Sender<Result<Submitted, ApiError>>,
 }
 
-/// The log index of an entry, and what apply has decided.
+/// Raft's response to a proposal: the log index of the entry and the decisions about its operations, or an error.
 type ProposalResult = Result<(u64, AppliedCommand), RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 type Proposal = BoxFuture<'static, (ProposalKey, ProposalResult)>;
 
+/// The I/O around a [`Proposer`]. It keeps the operations and reply channels of the requests, and calls Raft.
 struct ProposerTask {
     raft: OrderRaft,
     state: Arc<ReplicatedState>,
@@ -44,7 +45,7 @@ struct ProposerTask {
     queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
     replies: BTreeMap<RequestKey, oneshot::Sender<Result<Submitted, ApiError>>>,
     proposals: FuturesUnordered<Proposal>,
-    /// When each entry was applied, by index; for the release metric.
+    /// When each entry was applied, by log index. Used to measure how long responses wait for their release.
     applied_at: BTreeMap<u64, Instant>,
     next_request: RequestKey,
 }
@@ -103,6 +104,7 @@ pub async fn run(
 }
 
 impl ProposerTask {
+    /// Gives a new request its key, stores its operations and its reply channel, and tells the proposer about it.
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
@@ -113,6 +115,7 @@ impl ProposerTask {
         self.step(ProposerEvent::Submit { request, operations, items });
     }
 
+    /// Tells the proposer how a proposal has ended: its entry was applied, or Raft returned an error.
     fn proposed(&mut self, proposal: ProposalKey, result: ProposalResult) {
         let event = match result {
             Ok((index, applied)) => {
@@ -127,6 +130,7 @@ impl ProposerTask {
         self.step(event);
     }
 
+    /// Passes an event to the proposer, and carries out the effects that it returns.
     fn step(&mut self, event: ProposerEvent) {
         for effect in self.proposer.step(event) {
             match effect {
@@ -150,6 +154,8 @@ impl ProposerTask {
         }
     }
 
+    /// Joins the operations of `requests` into one log entry with the current time, and hands it to Raft. The result
+    /// arrives later, through `self.proposals`.
     fn propose(&mut self, proposal: ProposalKey, requests: &[RequestKey]) {
         let mut operations = Vec::new();
         let mut contexts = Vec::with_capacity(requests.len());
@@ -194,6 +200,7 @@ impl ProposerTask {
     }
 }
 
+/// Ends the trace span of a proposal, if it has one, with the entry's log index or the error.
 fn end_propose(span: Option<Span>, result: &ProposalResult) {
     let Some(mut span) = span else { return };
     match result {
@@ -202,6 +209,7 @@ fn end_propose(span: Option<Span>, result: &ProposalResult) {
     }
 }
 
+/// The error for a request that was rejected because too many are waiting. Nothing was proposed, so a retry is safe.
 pub fn overloaded() -> ApiError {
     ApiError::new(ErrorKind::Overloaded, "the leader is overloaded; try again").with_outcome(CommitStatus::NotApplied)
 }

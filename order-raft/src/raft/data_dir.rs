@@ -24,17 +24,23 @@ use super::{
     log_store::SYNC_MARK_FILE,
 };
 
+/// The kind of directory that the marker file `BAZAAR` names. It keeps a replica from opening another program's data.
 pub const DATA_KIND: &str = "order-replica";
+/// The version of the layout and the records of a data directory. The marker file and every backup state it.
 pub const DATA_FORMAT: u32 = 8;
 
+/// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_FOLDER: &str = "raft";
-/// The state of another replica. The folder has this name only while it is complete, verified and durable.
+/// The folder with a state that is ready to replace a damaged one. It gets this name only when it is complete, verified
+/// and durable.
 pub(crate) const REPLACEMENT_FOLDER: &str = "replacement";
-/// While this file exists, the replica does not use its log. It contains the reason, as it does in a folder `damaged-N`.
+/// The file that marks the log as damaged, and says why. While it exists, the replica does not use its log. Each folder
+/// `damaged-N` has such a file too, with the reason for that repair.
 pub(crate) const REASON_FILE: &str = "DAMAGED";
-/// The same for a replica whose orders differ from those of the others.
+/// The file that marks a replica whose orders differ from those of the others. While it exists, the replica uses
+/// neither its log nor its state.
 const DIVERGED_FILE: &str = "DIVERGED";
 /// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
@@ -43,14 +49,16 @@ const REPAIRS_MAX: usize = 3;
 /// The halves of a data directory. A repair replaces the damaged one and keeps the other (ADR 0014).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// What the replica has promised: its entries and its vote, and the identity under which it did so.
+    /// The replica's log entries and its vote, and the identity under which it stored them.
     Log,
-    /// The orders and their checkpoints. They follow from committed entries, so any replica's are as good as its own.
+    /// The applied orders and their checkpoints. They follow from committed entries, so another replica's copy can
+    /// replace them.
     State,
 }
 
 impl Part {
-    /// Events belong to neither part, nor do files that an operator has put into the directory.
+    /// The files and folders in the data directory that make up this part. The event file belongs to neither part, nor
+    /// do files that an operator has added.
     pub(crate) fn files(self) -> &'static [&'static str] {
         match self {
             Self::Log => &[IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE],
@@ -58,6 +66,7 @@ impl Part {
         }
     }
 
+    /// The name of the file that marks this part as damaged, and says why.
     pub(crate) fn reason_file(self) -> &'static str {
         match self {
             Self::Log => REASON_FILE,
@@ -66,19 +75,19 @@ impl Part {
     }
 }
 
-/// Whether the directory has the files of a replica, but no marker that says so.
+/// Whether the directory has the files of a replica, but its marker file `BAZAAR` is missing or damaged.
 pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
-/// Records why the next start must not trust a part of this directory.
+/// Durably writes the file that marks `part` as unusable, so that the next start does not open that part.
 pub(crate) fn record_fault(data: &Path, part: Part, fault: &Fault) -> io::Result<()> {
     assert!(fault.is_untrusted(), "a full disk does not cost a replica its data");
     let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { part.reason_file() };
     write_durably(&data.join(name), fault.message.as_bytes())
 }
 
-/// Why an earlier run stopped trusting a part of this directory, if it did.
+/// Returns the fault that [`record_fault`] has stored for `part`, if there is one.
 pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (part.reason_file(), FaultKind::Damaged)] {
         let file = data.join(name);
@@ -91,12 +100,13 @@ pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     Ok(None)
 }
 
-/// Where repairs put the files of a data directory.
+/// The paths of all folders `damaged-N` into which repairs may move damaged files, whether they exist or not.
 pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
 }
 
-/// The folder for the next repair, which may be that of an interrupted one.
+/// The folder `damaged-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
+/// Fails if all are taken.
 pub(crate) fn free_copy_folder(data: &Path) -> Result<PathBuf> {
     copy_folders(data).find(|folder| !is_complete(folder)).with_context(|| {
         format!(
@@ -107,7 +117,7 @@ pub(crate) fn free_copy_folder(data: &Path) -> Result<PathBuf> {
     })
 }
 
-/// Whether a repair has finished with this folder. It moves the file with the reason last.
+/// Whether a repair has finished with this folder `damaged-N`. A repair moves the file with the reason there last.
 fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }

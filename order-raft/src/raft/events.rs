@@ -1,4 +1,5 @@
-//! The newest events of this replica, in memory for `GET /admin/raft` and in a file that survives the process.
+//! The replica's event log: elections, snapshots, repairs and the like. The newest events are kept in memory for
+//! `GET /admin/raft`, and in a file that survives a restart.
 
 use std::{
     collections::VecDeque,
@@ -22,24 +23,27 @@ use parking_lot::Mutex;
 use crate::raft::status::ReplicaStatus;
 
 const FILE: &str = "events.jsonl";
+/// The number of events that are kept in memory.
 const EVENTS_MAX: usize = 1_000;
-/// At this length the file is rewritten with the newest [`EVENTS_MAX`] events.
+/// When the file reaches this many lines, it is rewritten with only the newest [`EVENTS_MAX`] events.
 const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
-/// Events that wait for the disk. Further ones are kept in memory only.
+/// The most events that may wait to be written. Further ones are not queued for the file, and stay in memory.
 const UNWRITTEN_MAX: usize = 256;
 /// How long shutdown waits for the last events to be written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Records an event with the replica's term, for the parts that run without a data directory in tests.
+/// A callback that records an event, given the replica's current term. Code that takes it in place of [`Events`] can be
+/// tested without a data directory.
 pub type OnEvent = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 
-/// The newest events. If the file cannot be read or written, only the events of earlier starts are lost.
+/// The newest events of this replica, in memory and in a file. A problem with the file never stops the replica; it only
+/// shortens the history after a restart.
 #[derive(Debug)]
 pub struct Events {
     ring: Mutex<VecDeque<RaftEvent>>,
-    /// `None` only during drop.
+    /// The queue to the thread that writes the file. `None` only during drop.
     writer: Option<SyncSender<RaftEvent>>,
-    /// Disconnects once everything is written.
+    /// Never carries a message. It disconnects when the writing thread has ended, which drop waits for.
     written: Mutex<Receiver<()>>,
 }
 
@@ -89,6 +93,7 @@ impl Drop for Events {
     }
 }
 
+/// Adds an event to the list, and drops the oldest one if the list is full.
 fn push(ring: &mut VecDeque<RaftEvent>, event: RaftEvent) {
     if ring.len() == EVENTS_MAX {
         ring.pop_front();
@@ -96,6 +101,7 @@ fn push(ring: &mut VecDeque<RaftEvent>, event: RaftEvent) {
     ring.push_back(event);
 }
 
+/// Reads the newest events from the file, and skips lines that cannot be parsed. A missing file has no events.
 fn read(path: &Path) -> io::Result<VecDeque<RaftEvent>> {
     let mut ring = VecDeque::new();
     let file = match File::open(path) {
@@ -110,6 +116,7 @@ fn read(path: &Path) -> io::Result<VecDeque<RaftEvent>> {
     Ok(ring)
 }
 
+/// Encodes an event as one line of JSON.
 fn line(event: &RaftEvent) -> Vec<u8> {
     let mut line = serde_json::to_vec(event).expect("an event is plain JSON");
     line.push(b'\n');
@@ -134,6 +141,7 @@ impl EventFile {
         }
     }
 
+    /// Durably adds an event to the file. Rewrites the whole file if it is not open yet or has grown too long.
     fn write(&mut self, event: RaftEvent) -> io::Result<()> {
         let line = line(&event);
         push(&mut self.newest, event);
@@ -148,13 +156,14 @@ impl EventFile {
         Ok(())
     }
 
+    /// Replaces the file with the newest events. Returns it open for appending, with its number of lines.
     fn rewrite(&self) -> io::Result<(File, usize)> {
         write_durably(&self.path, &self.newest.iter().flat_map(line).collect::<Vec<u8>>())?;
         Ok((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()))
     }
 }
 
-/// The events that a change of status amounts to.
+/// Compares two consecutive statuses of a replica, and returns the events that have happened between them.
 pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetails> {
     let mut events: Vec<EventDetails> = role_change(before, after).into_iter().collect();
     if after.own_term_applied && !before.own_term_applied {
@@ -168,6 +177,7 @@ pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetai
     events
 }
 
+/// The event for a change of this replica's role or of its leader, if there was one.
 fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDetails> {
     let leader = after.leader;
     if before.role != after.role {

@@ -1,12 +1,15 @@
-//! Why a replica cannot use its data. What it does next depends on the [`FaultKind`] alone, never on a message.
+//! Storage errors, sorted by what the replica must do about them. That decision depends on the [`FaultKind`] alone,
+//! never on the text of a message.
 //!
-//! Only the text of an error passes through openraft. So a store records its fault before it returns it to Raft.
+//! openraft keeps only the text of an error, so the kind would be lost there. Each store therefore records its fault
+//! itself before it returns the error to Raft.
 
 use std::{fmt, io};
 
 use bazaar_shop::{apply::StoreError, codec::DecodeError};
 use rocksdb::ErrorKind;
 
+/// The kind of a storage error. It decides whether the replica repairs itself, waits for an operator, or exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
     /// Files are damaged, missing or an old copy. The replica needs a new copy of the data.
@@ -21,6 +24,7 @@ pub enum FaultKind {
     Io,
 }
 
+/// A storage error: the reason why a replica cannot use its log or its state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Fault {
     pub kind: FaultKind,
@@ -33,17 +37,19 @@ impl Fault {
         Self { kind, message: message.to_string() }
     }
 
+    /// A fault for files that are damaged or missing.
     pub fn damaged(message: impl fmt::Display) -> Self {
         Self::new(FaultKind::Damaged, message)
     }
 
-    /// Puts what the replica was doing before the message.
+    /// Adds context to the message, which becomes "`action`: old message". The kind stays the same.
     #[must_use]
     pub fn during(self, action: impl fmt::Display) -> Self {
         Self::new(self.kind, format_args!("{action}: {}", self.message))
     }
 
-    /// The fault among the causes of an error, with the messages of the errors around it.
+    /// Searches the chain of causes of `error` for a fault. If there is one, returns it with the messages of the outer
+    /// errors put before its own.
     pub fn within(error: &anyhow::Error) -> Option<Self> {
         let mut message = String::new();
         for cause in error.chain() {
@@ -56,13 +62,14 @@ impl Fault {
         None
     }
 
-    /// Whether the replica must not use its data again.
+    /// Whether this fault shows that the data is wrong, so that the replica must not use it again. A full disk, for
+    /// example, leaves the data intact.
     pub fn is_untrusted(&self) -> bool {
         matches!(self.kind, FaultKind::Damaged | FaultKind::Diverged)
     }
 
-    /// Whether RocksDB only reports that an earlier operation on the file failed. That operation's fault has the cause.
-    /// This only chooses between two messages.
+    /// Whether this is only the echo of an earlier error. After a write fails, RocksDB refuses later calls with a
+    /// message that does not name the cause. The result is used only to report the more helpful of the two errors.
     pub(crate) fn is_repetition(&self) -> bool {
         self.kind == FaultKind::Io && self.message.contains("Seen error")
     }
@@ -118,8 +125,9 @@ impl From<rocksdb::Error> for Fault {
 }
 
 impl From<&rocksdb::Error> for Fault {
-    /// The C API of RocksDB returns a status as text: its code, its subcode, details that include paths, and the system's
-    /// error. This decodes both ends, and never looks at the details.
+    /// Finds the kind of a RocksDB error. The C API returns errors only as text, which begins with a code and ends with
+    /// the system's error. Only these two ends are examined, because the middle contains paths, which could say
+    /// anything.
     fn from(error: &rocksdb::Error) -> Self {
         let text: &str = error.as_ref();
         let is_full =

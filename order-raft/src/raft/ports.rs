@@ -10,12 +10,13 @@ use bazaar_protocol::{Address, config::ClusterConfig};
 
 use super::types::{Member, RaftId};
 
-/// The members that were known at the start, with the ports of the configuration. The addresses of a member that joins
-/// later are newer than the configuration that this process has read.
+/// The addresses of the members that were known when this process started, with the ports from its configuration.
+/// Members that join later are not included, because their stored addresses are newer than that configuration.
 #[derive(Debug, Default)]
 pub struct ConfiguredPorts(OnceLock<BTreeMap<RaftId, Member>>);
 
 impl ConfiguredPorts {
+    /// Combines the stored addresses of `members` with the ports in `config`. Only the first call has an effect.
     pub(crate) fn load<'a>(&self, members: impl Iterator<Item = (&'a RaftId, &'a Member)>, config: &ClusterConfig) {
         let configured = members.filter_map(|(id, stored)| {
             let replica = config.replica(id.replica).ok()?;
@@ -29,12 +30,13 @@ impl ConfiguredPorts {
         self.0.get_or_init(|| configured.collect());
     }
 
-    /// The addresses at which a member listens.
+    /// The addresses at which the member `id` listens: `stored`, unless the configuration has changed its ports.
     pub(crate) fn apply<'a>(&'a self, id: RaftId, stored: &'a Member) -> &'a Member {
         self.0.get().and_then(|members| members.get(&id)).unwrap_or(stored)
     }
 }
 
+/// Returns the configured address if it has the same host as the stored one, and otherwise the stored address.
 fn with_port(stored: &str, configured: &Address) -> String {
     match stored.parse::<Address>() {
         Ok(address) if address.host() == configured.host() => configured.to_string(),

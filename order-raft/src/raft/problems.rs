@@ -1,10 +1,11 @@
-//! Repeated problems, such as a rejected snapshot: reported once when they start, and shown while they last.
+//! Remembers problems that occur again and again, such as a rejected snapshot. The caller can then log each one only
+//! when it begins, and show it for as long as it lasts.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// The current problem of each `K`, as text.
+/// The current problem, as text, for each key of type `K`.
 #[derive(Debug)]
 pub struct Problems<K>(Mutex<BTreeMap<K, String>>);
 
@@ -15,8 +16,8 @@ impl<K> Default for Problems<K> {
 }
 
 impl<K: Ord> Problems<K> {
-    /// Notes a problem; returns whether it is new. Digits are ignored, because the free space on a disk, for example,
-    /// changes all the time.
+    /// Records a problem for `key`, and returns whether it differs from the one that is already known. The comparison
+    /// ignores digits, because a number such as the free space on a disk changes all the time.
     pub fn note(&self, key: K, problem: &str) -> bool {
         let without_digits = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
         let mut known = self.0.lock();
@@ -27,10 +28,12 @@ impl<K: Ord> Problems<K> {
         true
     }
 
+    /// Records that the problem for `key` is over.
     pub fn end(&self, key: &K) {
         self.0.lock().remove(key);
     }
 
+    /// The current problem for `key`, if there is one.
     pub fn get(&self, key: &K) -> Option<String> {
         self.0.lock().get(key).cloned()
     }

@@ -1,4 +1,4 @@
-//! Finds the one kind of damage on which RocksDB does not return.
+//! Detects a kind of file damage that would make RocksDB hang when it opens a database.
 //!
 //! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled log,
 //! RocksDB 11.8 reads its header again and again, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
@@ -14,13 +14,13 @@ use crc::{CRC_32_ISCSI, Crc};
 
 use super::fault::Fault;
 
-/// A record never crosses the end of a block.
+/// RocksDB divides these files into blocks of this size. A record never crosses the end of a block.
 const BLOCK_BYTES: u64 = 32 * 1024;
-/// The checksum, the length of the record, and its type.
+/// The size of a record's header: four bytes of checksum, two of length, and one for the type.
 const HEADER_BYTES: usize = 7;
 
-/// Call this before opening the database in `folder`. RocksDB itself reports all other damage, and files that cannot be
-/// read. Blocks.
+/// Fails if a file of the database in `folder` has a record that would make RocksDB hang. Call this before opening the
+/// database. All other damage, and unreadable files, are left for RocksDB to report. Blocks.
 pub(crate) fn check(folder: &Path) -> Result<(), Fault> {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -33,6 +33,7 @@ pub(crate) fn check(folder: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Whether RocksDB, reading this file, would reach a record with one of the types that only recycled logs have.
 fn has_recycled_type(file: File) -> bool {
     let mut block = Vec::new();
     while (&file).take(BLOCK_BYTES).read_to_end(&mut block).is_ok_and(|bytes| bytes > 0) {
@@ -53,7 +54,8 @@ fn has_recycled_type(file: File) -> bool {
     false
 }
 
-/// The checksum is a CRC-32C of the type and the content, masked as in RocksDB's `crc32c::Mask`.
+/// Whether a record, given with its header, has the right checksum. That is a CRC-32C of the type and the content,
+/// masked as in RocksDB's `crc32c::Mask`.
 fn is_intact(record: &[u8]) -> bool {
     let checksum = Crc::<u32>::new(&CRC_32_ISCSI).checksum(&record[HEADER_BYTES - 1..]);
     record.starts_with(&checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes())

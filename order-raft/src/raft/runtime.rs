@@ -10,10 +10,11 @@ use std::{io, time::Duration};
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
-/// Only a peer whose disk hangs lets a call wait this long.
+/// The shortest timeout that a call of openraft gets. A call waits this long only if the peer's disk hangs.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// Everything but [`AsyncRuntime::timeout`] is that of [`TokioRuntime`].
+/// The async runtime for openraft. It behaves like [`TokioRuntime`], except that [`AsyncRuntime::timeout`] waits at
+/// least 30 seconds.
 #[derive(Debug)]
 pub struct PatientRuntime(TokioRuntime);
 
@@ -30,8 +31,8 @@ impl AsyncRuntime for PatientRuntime {
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-    /// openraft uses this for votes, heartbeats and snapshots, and when it waits for its own core to stop. Its timers go
-    /// through [`Self::timeout_at`].
+    /// Extends short timeouts. openraft uses this function for votes, heartbeats and snapshots, and when it waits for
+    /// its own core to stop. Its timers go through [`Self::timeout_at`], and are not affected.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         TokioRuntime::timeout(duration.max(CALL_TIMEOUT_MIN), future)
     }

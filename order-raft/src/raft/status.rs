@@ -20,19 +20,22 @@ pub struct ReplicaStatus {
     /// The leader that this replica knows; itself if it leads.
     pub leader: Option<ReplicaId>,
     pub term: u64,
-    /// This replica leads and has applied an entry of its own term (rule R1 in `docs/internals/leases.md`). So it has
-    /// applied every trade that any leader ever acknowledged.
+    /// Whether this replica leads and has applied an entry of its own term. Only then is it sure to have applied every
+    /// trade that an earlier leader acknowledged. Until then it takes no requests and grants no leases (lease rule R1).
     pub own_term_applied: bool,
-    /// Leader: when it sent the newest message that a quorum has answered.
+    /// On a leader, the time at which it sent the newest message that a quorum has answered.
     pub quorum_ack: Option<Instant>,
     pub last_log_index: Option<u64>,
+    /// The last entry that this replica knows to be committed.
     pub committed: Option<LogId>,
+    /// The last entry that this replica has applied to its state.
     pub applied: Option<LogId>,
     /// The last log entry in the newest snapshot.
     pub snapshot: Option<LogId>,
 }
 
 impl ReplicaStatus {
+    /// Builds the status from openraft's metrics. The caller supplies `quorum_ack`, because we record it ourselves.
     pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>) -> Self {
         let leads = metrics.state == ServerState::Leader;
         Self {
@@ -55,12 +58,15 @@ impl ReplicaStatus {
         }
     }
 
+    /// How many milliseconds ago the leader sent the newest message that a quorum has answered; `None` if there is no
+    /// such message.
     pub fn quorum_ack_age_ms(&self, now: Instant) -> Option<u64> {
         let age = now.saturating_duration_since(self.quorum_ack?);
         Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Checks that this replica may accept trades and reads now.
+    /// Checks that this replica may accept trades and reads now. It must lead, have applied an entry of its own term,
+    /// and have been confirmed by a quorum within the last `quorum_ack_age_max_ms`.
     ///
     /// # Errors
     /// `not_leader` with the leader's id, `no_leader` or `no_quorum`; nothing was proposed.

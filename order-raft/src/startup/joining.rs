@@ -39,6 +39,7 @@ use crate::{
 const NOT_JOINED: &str = "this replica has a new data directory and has not joined a cluster; run 'bazaar init' for a new cluster, or \
      'bazaar members add' or 'bazaar members replace' for an existing one";
 
+/// What the handlers share while the replica waits to join a cluster.
 struct Waiting {
     identity: Mutex<Identity>,
     data: PathBuf,
@@ -86,7 +87,7 @@ pub async fn wait(
     if identity.cluster_id.is_some() { Ok(Some(identity)) } else { Ok(None) }
 }
 
-/// Serves these routes until `done`. Peers get those of the service listener.
+/// Serves the three listeners until `done`, while Raft is not running. The peer listener gets the routes `service` too.
 pub(crate) async fn serve_without_raft(
     listeners: &Listeners,
     tls: &Tls,
@@ -102,7 +103,8 @@ pub(crate) async fn serve_without_raft(
     try_join_all(serving).await.map(drop)
 }
 
-/// Clones the socket, so that it stays open for the replica after joining.
+/// Duplicates a listening socket. The copy can be served and closed, while the original stays open for the running
+/// replica.
 fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
     let socket = listener.as_fd().try_clone_to_owned().context("cannot clone a listener")?;
     TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
@@ -113,6 +115,7 @@ async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     JsonResponse(Data { data: Health { expected_cluster_id: waiting.witnesses.expected(), ..empty_health(id) } })
 }
 
+/// Refuses a link, because this replica is in no cluster yet, but notes which cluster the caller expects.
 async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
     waiting.witnesses.note(&request, waiting.identity.lock().replica_id);
     ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED)
@@ -132,6 +135,7 @@ async fn not_joined() -> ApiFailure {
     ApiFailure::new(ErrorKind::NoLeader, NOT_JOINED)
 }
 
+/// Handles `POST /admin/join`, with which a leader takes this replica into its cluster.
 async fn join(
     State(waiting): Shared,
     Json(request): Json<JoinRequest, BOOTSTRAP_BODY_BYTES_MAX>,
@@ -154,6 +158,7 @@ async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapVi
     JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) })
 }
 
+/// Handles `POST /admin/bootstrap`: carries out one step of `bazaar init`, and returns this replica's progress.
 async fn bootstrap_step(
     State(waiting): Shared,
     requester: Requester,

@@ -4,11 +4,12 @@
 //! old files stay in place until their replacement is certain, because `bazaar recover` may need them, and then move
 //! into a folder `damaged-N`.
 //!
-//! - **The state** is replaced by that of any other replica, or else by a checkpoint of its own. The log and the vote are intact, so the replica goes on
-//!   under its Raft id, and no member changes.
-//! - **The log** held promises that the replica can no longer keep. It waits until a leader confirms a quorum without
-//!   it: that leader has every acknowledged order. Then it takes a new Raft id (ADR 0008), and asks to be added and
-//!   promoted. While it waits, it offers its state to the others, which may need it to form that quorum.
+//! - **A damaged state** is replaced by that of any other replica, or else by one of the replica's own checkpoints. The
+//!   log and the vote are intact, so the replica keeps its Raft id, and the membership does not change.
+//! - **A damaged log** may have lost votes and entries on which the others count. The replica waits until a leader
+//!   confirms a quorum without it, because that leader has every acknowledged order. Then it takes a new Raft id (ADR
+//!   0008), and asks to be added and promoted. While it waits, it offers its state to the others, which may need it to
+//!   form that quorum.
 //!
 //! A replica whose orders differ from those of the others replaces nothing. It may have orders that the others lost, so
 //! an operator must look at it.
@@ -80,13 +81,14 @@ impl Stopper {
         Arc::new(Self { data, shutdown: shutdown.clone(), state: OnceLock::new(), stopping: Mutex::new(()) })
     }
 
-    /// Names the state to save before a stop.
+    /// Registers the state that [`Self::stop`] saves to disk before it restarts the replica.
     pub(crate) fn protect(&self, state: &Arc<ReplicatedState>) {
         self.state.get_or_init(|| Arc::downgrade(state));
     }
 
-    /// After damage, the program starts again in this process and begins the repair. That is the surest way to close all
-    /// files and connections at once. After other failures, such as a full disk, the process exits.
+    /// Ends the replica because of a fault in `part`. After damage, it records the fault and restarts the program in
+    /// this process, which then begins the repair. A restart is the surest way to close all files and connections at
+    /// once. After other failures, such as a full disk, the process exits.
     pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
         let _first = self.stopping.lock();
         if fault.is_untrusted() {
@@ -109,7 +111,8 @@ impl Stopper {
         exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
     }
 
-    /// Stops if the state is damaged, and does not return while another thread stops: an exit would interrupt it.
+    /// Calls [`Self::stop`] if the state is damaged. If another thread is already stopping the replica, this never
+    /// returns, because the caller would exit and interrupt that thread.
     pub(crate) fn stop_if_damaged(&self, state: &ReplicatedState) {
         match state.fault().filter(Fault::is_untrusted) {
             Some(fault) => self.stop(Part::State, &fault),
@@ -118,7 +121,7 @@ impl Stopper {
     }
 }
 
-/// A replica that cannot use a part of its data directory. Its methods return after the repair, or at `shutdown`.
+/// What a replica needs to repair a part of its data directory. The methods return after the repair, or at `shutdown`.
 pub(crate) struct Damaged<'a> {
     pub(crate) id: ReplicaId,
     pub(crate) data: &'a Path,
@@ -129,11 +132,14 @@ pub(crate) struct Damaged<'a> {
 }
 
 impl Damaged<'_> {
-    /// Leaves a new identity and no log. `state` is the replica's, if it can be opened. It becomes `None` unless it
-    /// belongs to the cluster that the replica joins.
+    /// Repairs a damaged log. Waits until a leader confirms a quorum without this replica, then sets the log aside and
+    /// creates a new identity.
+    ///
+    /// `state` is the replica's state, if that can be opened. Unless it is known to belong to the leader's cluster, it
+    /// is set aside too, and `state` becomes `None`.
     pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<ReplicatedState>>) -> Result<()> {
         let Self { id, data, .. } = *self;
-        // An interrupted repair has moved the files that say it.
+        // An interrupted repair may already have moved the files that name the cluster, so look in its folder first.
         let own_cluster =
             free_copy_folder(data).ok().and_then(|folder| cluster_of(&folder)).or_else(|| cluster_of(data));
         let source =
@@ -153,7 +159,8 @@ impl Damaged<'_> {
         self.repeat(fault, source, attempt).await
     }
 
-    /// Leaves a state that reaches `log`.
+    /// Repairs a damaged state. Fetches the state of another replica, or else rebuilds one from this replica's own
+    /// files, and sets the damaged one aside. The new state includes every entry that `log` has purged.
     pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogBounds) -> Result<()> {
         let Self { id, data, .. } = *self;
         let caller = self.tls.caller();
@@ -175,7 +182,8 @@ impl Damaged<'_> {
         self.repeat(fault, None, attempt).await
     }
 
-    /// Tries until `attempt` succeeds, and says on all listeners what prevents it. The other replicas can fetch `offered`.
+    /// Repeats `attempt` until it succeeds or the replica shuts down. Meanwhile all listeners report `fault` and the
+    /// last obstacle, and other replicas can fetch the state `offered`.
     async fn repeat(
         &self,
         fault: &Fault,
@@ -213,7 +221,8 @@ impl Damaged<'_> {
                 if before != text {
                     tracing::warn!("{obstacle:#}");
                 }
-                // An attempt that has cost the others much is repeated later.
+                // Pause for longer after a long attempt, because it may have made other replicas read their whole
+                // state.
                 tokio::time::sleep(ASK_EVERY + started.elapsed()).await;
             }
         };
@@ -227,6 +236,7 @@ impl Damaged<'_> {
         Ok(())
     }
 
+    /// The advice for an operator whose replica has different orders than the majority.
     fn needs_operator(&self) -> anyhow::Error {
         anyhow!(
             "keep {}, because it may have orders that the others lack, and replace the replica with: bazaar cluster \
@@ -237,7 +247,8 @@ impl Damaged<'_> {
     }
 }
 
-/// The cluster that the identity and the log name, as far as they can be read. `None` if they contradict each other.
+/// The id of the cluster to which the directory `data` belongs, according to its identity file and its log. One
+/// readable source is enough. `None` if there is none, or if the two contradict each other.
 fn cluster_of(data: &Path) -> Option<String> {
     let by_identity = Identity::peek(data).and_then(|identity| identity.cluster_id);
     let by_log = LogStore::owner_in(&data.join(LOG_FOLDER)).map(|owner| owner.cluster_id);
@@ -247,8 +258,8 @@ fn cluster_of(data: &Path) -> Option<String> {
     }
 }
 
-/// Moves parts of the replica's files into `folder`, and calls `replace`. The folder is inside the data directory,
-/// because that is often a mount point and cannot be renamed.
+/// Moves the files of `parts` from the data directory into `folder`, and calls `replace` to create their successors.
+/// The folder is inside the data directory, because that is often a mount point and cannot be renamed.
 ///
 /// The first part is the damaged one. The file with the reason is written first and moved last. So after a crash in
 /// between, that part still counts as damaged, and the repair continues with the same folder.

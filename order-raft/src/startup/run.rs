@@ -133,8 +133,8 @@ pub async fn run(
     result.and(stopped)
 }
 
-/// Opens the data directory, and writes its marker again if that is unreadable. The marker holds nothing that the
-/// replica must remember.
+/// Opens and locks the data directory. If its marker file `BAZAAR` is damaged or missing, writes it again; the marker
+/// holds nothing that the replica must remember.
 fn lock_directory(data: &Path) -> Result<DataDir> {
     if has_lost_marker(data) {
         tracing::warn!("the file BAZAAR in {} is damaged or missing; writing it again", data.display());
@@ -152,10 +152,10 @@ async fn open_stores(
 ) -> Result<Option<Stores>> {
     let Damaged { data, shutdown, .. } = *damaged;
     if recorded_fault(data, Part::State)?.is_none() {
-        // It may be what has filled the disk.
+        // The state needs no repair, so a leftover replacement is useless. It may even be what has filled the disk.
         replacement::discard(data).await?;
     }
-    // Opened early if the log is damaged, for the other replicas.
+    // If the log is damaged, the state is opened early, so that other replicas can fetch it during the repair.
     let mut state = None;
     let (identity, mut log) = loop {
         let fault = match unless_damaged(data, Part::Log, open_log(damaged, auth, options, stopper)).await? {
@@ -185,7 +185,9 @@ async fn open_stores(
     }
 }
 
-/// Separates damage from other errors, such as a full disk or a wrong option, which leave the data intact.
+/// Runs `open` for one part of the data directory, and sorts its errors. `Ok(Err(fault))` means that the part is
+/// damaged or has diverged. `Err` is any other error, such as a full disk or a wrong option, which leaves the data
+/// intact.
 async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
     // An earlier run found damage. The checks at the start might not find it again.
     if let Some(fault) = recorded_fault(data, part)? {
@@ -197,7 +199,8 @@ async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = R
     }
 }
 
-/// With a new directory, waits until the replica joins a cluster; returns `None` if the shutdown comes first.
+/// Loads the identity and opens the log. With a new directory, it first waits until the replica joins a cluster, and
+/// returns `None` if the shutdown comes first.
 async fn open_log(
     damaged: &Damaged<'_>,
     auth: &Auth,
@@ -217,7 +220,8 @@ async fn open_log(
     Ok(Some((identity, log)))
 }
 
-/// Opens the state unless it is `opened`, and makes it and the log meet. After a repair, one of them is new.
+/// Opens the state, unless the caller has `opened` it already, and makes the log continue where the state ends. The two
+/// may not fit at first, because a repair replaces only one of them.
 async fn open_state(
     &Damaged { data, config, .. }: &Damaged<'_>,
     opened: Option<Arc<ReplicatedState>>,
@@ -228,7 +232,8 @@ async fn open_state(
     check_state_reaches_log(&state, log, data)?;
     let position = state.summary().position;
     if is_successor_in(&position, identity.raft_id(), config, log) {
-        // The auditor would not notice, because it looks for this replica among the members in the state.
+        // The periodic comparison with the other replicas would not notice this, because it looks for this replica
+        // among the members in the state.
         log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
     }
     if let Some(last) = position.last_applied {
@@ -244,7 +249,8 @@ async fn open_state(
     Ok(state)
 }
 
-/// Whether a state from beyond the end of the log has another incarnation in the place of `id`.
+/// Whether this replica has been replaced, according to a state that is newer than its log. That is so if the state's
+/// membership lacks `id`, but has another incarnation with the same number and address.
 fn is_successor_in(state: &LastApplied, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
     let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());

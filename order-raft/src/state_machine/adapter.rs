@@ -25,20 +25,22 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// Applying blocks the thread, so other tasks run after this time. The size of an entry would not tell when: a few bytes
-/// can confirm thousands of lines.
+/// Applying entries blocks the replica's thread, so after this much work it yields to other tasks. The limit is a time
+/// and not a size, because an entry of a few bytes can confirm thousands of basket lines.
 const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
-/// Entries that are taken from the log together.
+/// The most entries that are taken from openraft's stream at once.
 const APPLY_ENTRIES_MAX: usize = 32;
 /// Pause after the first failed attempt to create a snapshot. Each further pause is twice as long.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// A snapshot as openraft sees it: the directory of a checkpoint, with its last entry and its membership.
 pub type StateSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDir>;
 
-/// Raft with this state machine.
+/// The handle of openraft's running Raft instance, which applies entries to our [`StateMachine`].
 pub type OrderRaft = openraft::Raft<TypeConfig, StateMachine>;
 
+/// Implements openraft's traits for applying entries and for snapshots on top of a [`ReplicatedState`].
 #[derive(Debug, Clone)]
 pub struct StateMachine {
     state: Arc<ReplicatedState>,
@@ -52,6 +54,7 @@ impl StateMachine {
     }
 }
 
+/// Describes the checkpoint at `path`, which ends at `position`, as a snapshot for openraft.
 fn snapshot(position: super::store::LastApplied, path: PathBuf) -> StateSnapshot {
     let meta = SnapshotMeta { last_log_id: position.last_applied, last_membership: position.membership };
     Snapshot { meta, snapshot: SnapshotDir { path } }
@@ -165,6 +168,7 @@ fn record_span(entry: &Entry, elapsed: Duration) {
     }
 }
 
+/// Runs `work` on a thread that may block. An error that contains no [`Fault`] becomes one of the kind `Io`.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> Result<T, Fault> {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
     result

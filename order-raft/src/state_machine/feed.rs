@@ -1,4 +1,5 @@
-//! Reads the feed, by merging the orders with the rows of all other events (ADR 0025). All functions block.
+//! Reads the *feed*: the numbered list of everything that has changed a stock (ADR 0025). Orders are stored in one
+//! place and all other events in another, so reading the feed merges the two. All functions block.
 
 use std::iter;
 
@@ -23,7 +24,8 @@ use crate::raft::fault::Fault;
 
 type Events<'a> = Box<dyn Iterator<Item = Result<Event, Fault>> + 'a>;
 
-/// Searches the feed up to `end`.
+/// Returns one page of the events that match `query`. `end` is the end of the feed when the read began; later events
+/// are ignored.
 pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progress) -> Result<FoundEvents, Fault> {
     let mut after = query.after.min(end.events);
     if let Some(since) = query.since {
@@ -71,7 +73,7 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
     Ok(found)
 }
 
-/// Merges by number. A fault comes first.
+/// Merges two streams that are sorted by event number into one. An error in either stream is passed on at once.
 fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<Event, Fault>> + 'a {
     let mut one = one.peekable();
     let mut other = other.peekable();
@@ -83,7 +85,7 @@ fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<
     })
 }
 
-/// The events that are not orders, from this number on.
+/// Iterates over the events that are not orders, beginning at the event number `from`, in the given direction.
 pub(super) fn others(
     db: &StateDb,
     from: u64,
@@ -92,22 +94,26 @@ pub(super) fn others(
     db.rows(&[EVENT], IteratorMode::From(&rows::numbered(EVENT, from), direction)).map(|row| Ok(row?.1))
 }
 
+/// Reads the order with this order number as an event. It must exist, so a missing one counts as damage.
 fn order(db: &StateDb, number: u64) -> Result<Event, Fault> {
     db.order(number)?.map(Event::Order).ok_or_else(|| Fault::damaged(format!("order {number} is missing")))
 }
 
+/// Reads the event with this event number, which is not an order. It must exist, so a missing one counts as damage.
 fn other(db: &StateDb, number: u64) -> Result<Event, Fault> {
     let event = db.row(&rows::numbered(EVENT, number))?;
     event.map(Event::Other).ok_or_else(|| Fault::damaged(format!("event {number} is missing")))
 }
 
-/// All events after the last other one are orders.
+/// Counts how many of the events up to `number` are orders. Each event that is not an order stores this count, and all
+/// events after the last such event are orders.
 fn progress_at(db: &StateDb, number: u64) -> Result<Progress, Fault> {
     let last =
         others(db, number, Direction::Reverse).next().transpose()?.map(|event| event.progress).unwrap_or_default();
     Ok(Progress { events: number, orders: last.orders + (number - last.events) })
 }
 
+/// Reads the event with this event number, whether it is an order or not.
 fn event(db: &StateDb, number: u64) -> Result<Event, Fault> {
     match db.row(&rows::numbered(EVENT, number))? {
         Some(event) => Ok(Event::Other(event)),
@@ -115,10 +121,12 @@ fn event(db: &StateDb, number: u64) -> Result<Event, Fault> {
     }
 }
 
-/// The number before that of the first event with this time or a later one; `end` if there is no such event.
+/// Finds where a search for events since `time` begins. Returns the number of the event just before the first one that
+/// is at least that recent, or `end` if all events are older.
 fn last_before(db: &StateDb, time: Timestamp, end: u64) -> Result<u64, Fault> {
-    // Times can fall, for example at a failover. But from the wanted event they rise until the next peak, and all events
-    // before it are too old. So a binary search is right up to that peak.
+    // Event times usually rise, but they can fall, for example at a failover. An event with the latest time so far that
+    // is followed by an older one is stored as a peak. Up to the first peak at or after `time`, all events that are too
+    // old come before all others, so a binary search works there.
     let from = rows::numbered(TIME_PEAK, time.millis());
     let peak = db.rows::<u64>(&[TIME_PEAK], IteratorMode::From(&from, Direction::Forward)).next().transpose()?;
     let mut low = 0;

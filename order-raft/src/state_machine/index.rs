@@ -1,8 +1,8 @@
 //! Finds orders and other events by stock or by account (ADR 0021).
 //!
-//! The index is derived from the orders, outside of apply. So trades do not wait for it, many orders share a row, and
-//! orders from before it existed are indexed in the same way as new ones. A row lists their numbers, and its key is
-//! the stock or the account, followed by the last of these numbers.
+//! The index is built from the stored orders, after apply. So trades do not wait for it, and it can be rebuilt at any
+//! time. Each row lists the numbers of many orders of one stock or one account. The row's key is the name of that stock
+//! or account, followed by the last number in the list.
 
 use std::{collections::HashMap, ops::Range};
 
@@ -21,16 +21,19 @@ use rocksdb::{Direction, IteratorMode};
 use super::{feed, store::StateDb};
 use crate::raft::fault::Fault;
 
-/// The row that says how far the feed is indexed.
+/// The key of the row that says how far the feed has been indexed.
 const PROGRESS_KEY: &[u8] = &[INDEX];
 const BY_STOCK: u8 = b's';
 const BY_ACCOUNT: u8 = b'a';
-/// Orders that are indexed in one write. Other events count once for each of their stocks.
+/// The most orders that one step indexes. An event that is not an order counts once for each stock that it changes.
 const STEP_ORDERS_MAX: usize = 32_768;
+/// The most numbers that one row lists.
 const ROW_ORDERS_MAX: usize = 1_024;
-/// A query first indexes the orders that are missing, unless there are more than this.
+/// A query first brings the index up to date. If the index lacks more events than this, the query does without it or
+/// gives up.
 const LAG_ORDERS_MAX: u64 = 262_144;
-/// How many orders of an account one query searches for those of a stock.
+/// The most orders that one query examines. A query for an account and a stock reads the account's orders and skips
+/// those of other stocks, so without a limit it could run for long.
 pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
 
 type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
@@ -42,15 +45,15 @@ pub(super) enum Listed {
     OtherEvents,
 }
 
-/// All methods block.
+/// Maintains and searches the index by stock and by account. Its rows are in the state database. All methods block.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// Two steps at the same time would list the same orders twice.
+    /// Held during a step, because two steps at the same time would list the same orders twice.
     stepping: Mutex<()>,
 }
 
 impl Index {
-    /// Indexes the next orders. Returns whether there may be more.
+    /// Adds the next orders and other events to the index, in one atomic write. Returns whether more may be waiting.
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
         let _guard = self.stepping.lock();
         let mut done = progress(db)?;
@@ -107,7 +110,8 @@ impl Index {
         Ok(weight >= STEP_ORDERS_MAX)
     }
 
-    /// Indexes the feed up to `end`. Returns false if that would take long.
+    /// Brings the index up to `end`, and returns true. Returns false if the index is so far behind that a query should
+    /// not wait for it.
     pub(super) fn catch_up(&self, db: &StateDb, end: Progress) -> Result<bool, Fault> {
         for _ in 0..=LAG_ORDERS_MAX / STEP_ORDERS_MAX as u64 {
             match end.events.saturating_sub(progress(db)?.events) {
@@ -121,9 +125,10 @@ impl Index {
         Ok(false)
     }
 
-    /// Searches the orders up to `end`, which is the end of the feed at `log_index`. `None` if the index is far behind.
+    /// Finds one page of the orders that match `query`, and ignores orders after `end`.
     ///
-    /// Returns the orders, and the cursor of the next page if there is one.
+    /// Returns the orders, and the cursor of the next page if there is one. Returns `None` if the query needs the index
+    /// and the index is far behind.
     pub(super) fn find(
         &self,
         db: &StateDb,
@@ -156,11 +161,13 @@ impl Index {
     }
 }
 
+/// How far the feed has been indexed.
 fn progress(db: &StateDb) -> Result<Progress, Fault> {
     Ok(db.row(PROGRESS_KEY)?.unwrap_or_default())
 }
 
-/// The rows in which to search. An account usually has fewer orders than a stock.
+/// The key prefix of the index rows for a query; `None` if the query names neither an account nor a stock. If it names
+/// both, the account is used, because it usually has fewer orders.
 pub(super) fn prefix_of(what: Listed, account: &AccountFilter, name: Option<StockName>) -> Option<Vec<u8>> {
     match account {
         AccountFilter::Account(_) | AccountFilter::NoAccount => {
@@ -170,7 +177,7 @@ pub(super) fn prefix_of(what: Listed, account: &AccountFilter, name: Option<Stoc
     }
 }
 
-/// What has no account is listed under the empty name.
+/// The name under which an account is indexed. Orders and events without an account are listed under the empty name.
 fn account_name(account: Option<&AccountId>) -> &[u8] {
     account.map_or("", AccountId::as_str).as_bytes()
 }
@@ -181,7 +188,8 @@ fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// Replaces the content of `prefix`.
+/// Writes the key prefix for one stock or account into the buffer `prefix`, replacing its content. `by` is [`BY_STOCK`]
+/// or [`BY_ACCOUNT`].
 fn write_prefix(prefix: &mut Vec<u8>, what: Listed, by: u8, name: &[u8]) {
     prefix.clear();
     prefix.extend_from_slice(&[INDEX, what as u8, by]);
@@ -189,11 +197,12 @@ fn write_prefix(prefix: &mut Vec<u8>, what: Listed, by: u8, name: &[u8]) {
     prefix.push(0);
 }
 
+/// The key of an index row whose list ends with `last_number`.
 fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
     [prefix, &last_number.to_be_bytes()].concat()
 }
 
-/// The numbers in a range that the rows with this prefix list.
+/// Iterates over the order or event numbers within `range` that the index lists under `prefix`.
 pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newest_first: bool) -> Numbers<'a> {
     let rows = |number, direction| db.rows::<Vec<u64>>(prefix, IteratorMode::From(&key(prefix, number), direction));
     let unpack = |row: Result<(_, Vec<u64>), Fault>| match row {

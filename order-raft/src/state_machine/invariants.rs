@@ -1,8 +1,10 @@
 //! Verifies baskets, holds, returns and positions against the orders, for `bazaar check`.
 //!
-//! Every [`Subject`] has a stored value, and a value that other rows imply. Keeping both for millions of accounts would
-//! take too much memory. So a first pass adds the differences to a fixed number of buckets, each with a random factor.
-//! Only if a bucket is not zero, a second pass collects its subjects. Both read one snapshot, while apply goes on.
+//! Every [`Subject`], such as the held quantity of a stock, has a stored value, and a value that other rows imply. The
+//! two must be equal. Keeping both for millions of accounts would take too much memory. So a first pass hashes each
+//! subject to one of a fixed number of buckets, and adds the difference of its values, times a random factor, to that
+//! bucket. Only if a bucket is not zero does a second pass collect its subjects to name the wrong ones. Both passes
+//! read one snapshot of the database, while apply goes on.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,11 +32,13 @@ const HOLDS: &str = "held = sum of the open holds";
 const RETURNS: &str = "returns are within their order, at its price";
 const POSITIONS: &str = "positions match orders and holds";
 
+/// The first pass has 2 to the power of this many buckets for each invariant.
 const BUCKET_BITS: u32 = 14;
-/// For each invariant, the second pass looks into this many buckets.
+/// For each invariant, the second pass examines at most this many of the buckets that show a difference.
 const SEARCHED_BUCKETS_MAX: usize = 10;
 
-/// The value of a subject is a quantity, or a hash of the fields that must be equal.
+/// One fact that is stored in a row and can also be derived from other rows. Its value is a quantity, or a hash of the
+/// fields that must be equal.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Subject {
     Line { basket: u64, order: u64 },
@@ -47,6 +51,7 @@ enum Subject {
 }
 
 impl Subject {
+    /// The name of the invariant that is violated if this subject's two values differ.
     fn invariant(&self) -> &'static str {
         match self {
             Self::Line { .. } => BASKETS,
@@ -56,6 +61,7 @@ impl Subject {
         }
     }
 
+    /// The message for a subject whose stored value differs from the value that other rows imply.
     fn problem(&self, stored: i128, implied: i128) -> String {
         match self {
             Self::Line { basket, order } => format!("order {order} does not match basket {basket}"),
@@ -103,6 +109,7 @@ pub fn verify(db: &StateDb) -> Result<Vec<Finding>, Fault> {
     Ok(findings.into())
 }
 
+/// Reads all rows that the invariants concern, from one snapshot of the database.
 struct Pass<'a> {
     db: &'a StateDb,
     snapshot: Snapshot<'a>,
@@ -110,8 +117,8 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Calls `add` with what each row contributes to the stored and to the implied value of a subject. Returns the number
-    /// of rows for each invariant.
+    /// Reads all rows once. For each subject that a row concerns, calls `add(subject, stored, implied)` with the row's
+    /// share of the two values. Returns how many rows were checked for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
         self.scan(ORDERS, &[], bazaar_shop::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
         self.scan(STOCKS, &[], bazaar_shop::codec::decode, |_, stock: Stock| {
@@ -141,6 +148,8 @@ impl Pass<'_> {
         Ok([(BASKETS, baskets), (HOLDS, holds), (RETURNS, returns), (POSITIONS, positions)])
     }
 
+    /// Calls `add` with what one order contributes to its account's position, to its basket, and to the buy that it
+    /// returns.
     fn order(&self, order: &Order, add: &mut impl FnMut(Subject, i128, i128)) -> Result<(), Fault> {
         let Order { number, key, name, side, quantity, price, account, .. } = order;
         let units = i128::from(quantity.get());
@@ -163,6 +172,8 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Calls `add` with what one basket implies: its orders if it is confirmed, or its hold and held quantities if it
+    /// is held.
     fn basket(&self, basket: &Basket, add: &mut impl FnMut(Subject, i128, i128)) {
         let Basket { id, key, state, lines, account, expires, first_order, .. } = basket;
         match state {

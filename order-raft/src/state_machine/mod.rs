@@ -78,9 +78,11 @@ use crate::raft::{
 
 /// How often to check whether a replaced database is still in use.
 const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Larger writes take less time for each row, but trades wait for them.
+/// Unwritten changes go to the database once they hold this many outcomes. Larger writes would take less time for each
+/// row, but trades wait while a write runs.
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
-/// Orders, stocks and other rows. One basket can make thousands.
+/// Unwritten changes also go to the database once they hold this many orders, stocks and other rows. Counting outcomes
+/// is not enough, because one basket can make thousands of rows.
 const UNWRITTEN_ROWS_MAX: usize = 8_192;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
@@ -90,10 +92,11 @@ pub struct Summary {
     pub totals: Totals,
 }
 
+/// The result of all log entries that this replica has applied. Raft applies entries to it while other tasks read it.
 #[derive(Debug)]
 pub struct ReplicatedState {
     pub generations: Generations,
-    /// The current generation. Installing a snapshot replaces it.
+    /// The database in use. Installing a snapshot from the leader replaces it.
     db: RwLock<Arc<StateDb>>,
     inner: RwLock<Inner>,
     /// A copy of the totals in `inner`, so that readers do not wait for an apply.
@@ -105,6 +108,7 @@ pub struct ReplicatedState {
     snapshot_problem: Problems<()>,
 }
 
+/// The part of the state that is in memory and changes with each applied entry.
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
@@ -118,6 +122,7 @@ impl Inner {
         Ok(Self { state: db.load()?, position: db.position()?, unwritten: None })
     }
 
+    /// Writes the unwritten changes, if there are any, to the database in one atomic step.
     fn write_changes(&mut self, db: &StateDb) -> Result<(), Fault> {
         if let Some(changes) = &self.unwritten {
             db.commit(changes, &self.state, &self.position)?;
@@ -169,23 +174,26 @@ impl ReplicatedState {
         self.faults.borrow().clone()
     }
 
-    /// Stops the replica for a fault that the database cannot see itself.
+    /// Stops the replica because of a fault that was found outside the database, such as orders that differ from those
+    /// of the majority.
     pub fn fail(&self, fault: Fault) {
         store::record(&self.faults, fault);
     }
 
-    /// The first damage that was found in old data. The replica can still vote and apply entries, and does so until
-    /// it has a replacement.
+    /// The first damage that was found in stored orders, outcomes or other rows, if any. Such damage does not stop the
+    /// replica: it can still vote and apply new entries, and does so until it has a replacement for its state.
     pub fn old_damage(&self) -> Option<Fault> {
         self.current_db().old_damage.get().cloned()
     }
 
-    /// Records [`Self::old_damage`] that a checkpoint shares with the state.
+    /// Records damage that was found in a checkpoint as [`Self::old_damage`]. A checkpoint shares its files with the
+    /// database, so the database is damaged too.
     pub fn note_old_damage(&self, damage: Fault) {
         self.current_db().old_damage.get_or_init(|| damage);
     }
 
-    /// Reads a checkpoint before it is sent. If it is damaged or lost, creates another one for the next attempt. Blocks.
+    /// Verifies a checkpoint before it is sent to a follower, and fails if it is damaged or lost. If that is the newest
+    /// checkpoint, it also tries to create another one for the next attempt. Blocks.
     pub fn check_checkpoint(&self, path: &Path) -> Result<(), Fault> {
         let damage = match StateDb::verify(path) {
             Ok(()) if path.exists() => return Ok(()),
@@ -204,12 +212,14 @@ impl ReplicatedState {
         Err(damage)
     }
 
-    /// Makes the applied entries durable, as far as the database has them. Blocks.
+    /// Makes the applied entries durable. After a fault, it saves only those that had already reached the database.
+    /// Blocks.
     pub fn save(&self) -> Result<(), Fault> {
         // After a fault, the unwritten changes may be incomplete. What was written before is not.
         self.flush_db().unwrap_or_else(|_| self.current_db()).save()
     }
 
+    /// The applied position, with the number of orders and their digest at that position.
     pub fn summary(&self) -> Summary {
         let inner = self.inner();
         Summary { position: inner.position.clone(), totals: inner.state.totals }
@@ -221,17 +231,18 @@ impl ReplicatedState {
         self.position().last_applied.max(checkpoint).map(|id| id.index)
     }
 
+    /// How long ago the newest checkpoint was created; `None` if there is none, or its time cannot be read.
     pub fn snapshot_age(&self) -> Option<Duration> {
         let (_, folder) = self.generations.newest_checkpoint()?;
         fs::metadata(folder.join("CURRENT")).ok()?.modified().ok()?.elapsed().ok()
     }
 
-    /// Why a snapshot that is due cannot be created. The replica retries it.
+    /// Why the last attempt to create a snapshot failed, while the replica is still retrying.
     pub fn snapshot_problem(&self) -> Option<String> {
         self.snapshot_problem.get(&())
     }
 
-    /// The members at the applied position.
+    /// The members of the cluster, as of the last applied entry.
     pub fn members(&self) -> impl Iterator<Item = Member> + use<> {
         let members: Vec<Member> = self.position().membership.nodes().map(|(_, member)| member.clone()).collect();
         members.into_iter()
@@ -251,7 +262,7 @@ impl ReplicatedState {
         Ok(db)
     }
 
-    /// Like [`Self::flush_db`], but without the unwritten changes.
+    /// The database in use, which may lack the newest applied entries. Use [`Self::flush_db`] if you need those.
     fn current_db(&self) -> Arc<StateDb> {
         Arc::clone(&self.db.read())
     }
@@ -261,7 +272,7 @@ impl ReplicatedState {
         self.current_db().file_bytes()
     }
 
-    /// How many orders those files contain.
+    /// The number of orders in the database's files, without those that are still in memory.
     pub fn orders_in_files(&self) -> Result<u64, Fault> {
         self.current_db().orders_in_files()
     }
@@ -270,20 +281,23 @@ impl ReplicatedState {
         self.inner.read()
     }
 
-    /// The applied position. After it has changed, [`Self::flush_db`] has the applied entries.
+    /// Notifies of each change of the last applied entry. A call of [`Self::flush_db`] after the notification returns a
+    /// database that has this entry.
     pub fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
         self.applied.subscribe()
     }
 
+    /// The index of the last applied entry, or 0 if there is none.
     pub fn applied_index(&self) -> u64 {
         index_of(*self.applied.borrow())
     }
 
+    /// The number of applied orders, and the digest over them. Does not wait for a running apply.
     pub fn totals(&self) -> Totals {
         *self.totals.read()
     }
 
-    /// The version of new entries.
+    /// The cluster version that a leader writes into new log entries. It selects the rules by which they are applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         match self.inner().state.version {
             // A new cluster has nothing to upgrade. All requests work from its start, even if a member is down.
@@ -292,6 +306,7 @@ impl ReplicatedState {
         }
     }
 
+    /// The number of baskets that are currently held.
     pub fn open_holds(&self) -> usize {
         self.inner().state.holds.count()
     }
@@ -301,8 +316,11 @@ impl ReplicatedState {
         self.inner().state.stocks.len()
     }
 
-    /// What can be said about each operation without a log entry: its stored outcome, or else [`Decision::NoSpace`].
-    /// `None` for those that end an open hold. Also returns a log index that covers the outcomes. Blocks.
+    /// Answers operations without writing a log entry, for a leader that is short of disk space. Blocks.
+    ///
+    /// A repeated operation gets its stored outcome, and most new ones get [`Decision::NoSpace`]. The result is `None`
+    /// for an operation that ends an open hold, which still needs an entry. Also returns the log index that must be
+    /// released before these decisions are sent.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
         let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized().hashed()).collect();
         let db = self.flush_db()?;
@@ -323,12 +341,13 @@ impl ReplicatedState {
         Ok((decisions, index_of(self.position().last_applied)))
     }
 
-    /// Whether an entry with this time and without operations would end a hold.
+    /// Whether a hold has reached its deadline by `now`. A log entry with that time would end it.
     pub fn has_expired_holds(&self, now: Timestamp) -> bool {
         self.inner().state.holds.next_expired(now).is_some()
     }
 
-    /// Adds the next orders to the index by stock and account. Returns whether there may be more. Blocks.
+    /// Adds the next orders to the index that finds them by stock and by account. Returns whether more may be waiting.
+    /// Blocks.
     pub fn extend_index(&self) -> Result<bool, Fault> {
         self.index.step(&self.current_db())
     }
@@ -337,28 +356,31 @@ impl ReplicatedState {
         *self.totals.write() = totals;
     }
 
-    /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
+    /// All stocks, and the log index at which they were read. They are copied from the database and not from memory, so
+    /// that apply need not wait for the copy. Blocks.
     pub fn inventory(&self) -> Result<store::Inventory, Fault> {
         self.flush_db()?.inventory()
     }
 
-    /// The inventory in the form for the catalog. Blocks.
+    /// Like [`Self::inventory`], in the form in which it is sent to the catalog. Blocks.
     pub fn inventory_snapshot(&self) -> Result<InventorySnapshot, Fault> {
         let store::Inventory { log_index: index, stocks, .. } = self.inventory()?;
         Ok(InventorySnapshot { index, stocks })
     }
 
-    /// The changes after the log index `previous`, or `None` if they are no longer in memory.
+    /// The stock changes after the log index `previous`, for the catalog; `None` if they are no longer in memory. See
+    /// [`RecentChanges::after`].
     pub fn recent_after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
         self.recent.lock().after(previous, changes_max)
     }
 
-    /// See [`RecentChanges::checksum_at`].
+    /// The checksum of all stocks at a log index; `None` if that index is not applied yet, or no longer in memory.
     pub fn checksum_at(&self, index: u64) -> Option<StocksChecksum> {
         self.recent.lock().checksum_at(index)
     }
 
-    /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
+    /// Applies committed entries in order, and returns the decisions about the operations of each entry. After an
+    /// error, the replica must stop.
     pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, Fault> {
         let db = self.current_db();
         let mut answers = Vec::with_capacity(entries.len());
@@ -391,7 +413,8 @@ impl ReplicatedState {
         Ok(answers)
     }
 
-    /// Creates a checkpoint that is deleted when it is dropped; `None` if there already is one. Blocks.
+    /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another such
+    /// checkpoint exists. Blocks.
     pub fn temporary_checkpoint(&self) -> Result<Option<TemporaryCheckpoint>> {
         self.generations.make_temporary_checkpoint(&*self.flush_db()?).inspect_err(|error| {
             if let Some(damage) = Fault::within(error).filter(Fault::is_untrusted) {
@@ -400,7 +423,8 @@ impl ReplicatedState {
         })
     }
 
-    /// Replaces the state by a received snapshot, which must end at `expected`.
+    /// Replaces the state by the snapshot in `folder`, which the leader has sent and which must end with the entry
+    /// `expected`. Fails, and stops the replica, if the snapshot lacks orders that this replica has. Blocks.
     pub fn install(&self, folder: &Path, expected: Option<LogId>) -> Result<()> {
         let found = StateDb::position_in(folder)?.last_applied;
         anyhow::ensure!(found == expected, "the snapshot ends at {found:?}, expected {expected:?}");
@@ -446,13 +470,14 @@ impl ReplicatedState {
 }
 
 impl Drop for ReplicatedState {
-    /// Otherwise the next start would apply the unwritten entries again.
+    /// Writes the unwritten changes, so that the next start need not apply their entries again.
     fn drop(&mut self) {
         let _ = self.flush_db();
     }
 }
 
-/// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
+/// Applies one entry, and advances `position` to it. Returns the decisions about its operations, and the stock changes
+/// for the catalog. Entries that Raft writes for itself have neither.
 pub fn apply_entry(
     applier: &mut Applier<'_, impl Store<Error = Fault>>,
     position: &mut LastApplied,

@@ -10,19 +10,23 @@ use crate::raft::fault::Fault;
 
 pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const WRITE_BUFFERS_MAX: i32 = 3;
-/// New keys are spread over the whole range of keys, so each compaction rewrites the first level. Many new files at a time
-/// make that rare. The bloom filters keep lookups fast.
+/// RocksDB compacts a column family once it has this many new files. Hashed keys are spread over the whole key range,
+/// so each compaction rewrites the entire first level, and should be rare. Bloom filters keep lookups fast despite the
+/// many files.
 const NEW_FILES_MAX: i32 = 8;
 const FIRST_LEVEL_BYTES: u64 = 512 << 20;
 const OPEN_FILES_MAX: usize = 256;
-/// Holds the filters and indexes of about 40 million orders. With more orders, some are read from the files again.
+/// The size of RocksDB's cache. It holds the filters and indexes of about 40 million orders. With more orders, some of
+/// those are read from the files again.
 const BLOCK_CACHE_BYTES: usize = 128 << 20;
-/// With smaller partitions, finding the right one takes longer. With larger ones, a lookup that misses the cache does.
+/// The size of the pieces in which RocksDB loads a bloom filter. With smaller pieces, finding the right one takes
+/// longer. With larger ones, a lookup that misses the cache reads more.
 const FILTER_PARTITION_BYTES: usize = 16 << 10;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its bloom filter may use.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
 
+/// Opens the state database at `path` for writing, or creates it.
 pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
     crate::raft::record_types::check(path)?;
     let mut options = options();
@@ -34,6 +38,7 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
     Ok(DB::open_cf_descriptors(&options, path, families())?)
 }
 
+/// Opens the state database or checkpoint at `path` without changing it.
 pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
     crate::raft::record_types::check(path)?;
     Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), false)?)
@@ -47,6 +52,7 @@ fn options() -> Options {
     options
 }
 
+/// The column families with their options. Those in which apply looks up keys that rarely exist get bloom filters.
 fn families() -> Vec<ColumnFamilyDescriptor> {
     let mut plain = Options::default();
     plain.set_write_buffer_size(WRITE_BUFFER_BYTES);

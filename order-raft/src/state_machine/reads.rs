@@ -17,12 +17,12 @@ use rocksdb::{Direction, IteratorMode};
 use super::{ReplicatedState, feed, index_of, recent::RecentRange, store::ROWS};
 use crate::raft::fault::Fault;
 
-/// A query for changed stocks ends with the entry that reaches this number of changes.
+/// A page of changed stocks ends with the log entry that brings it to this many changes.
 const QUERY_CHANGES_MAX: usize = 16_384;
 
 impl ReplicatedState {
-    /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows, which
-    /// must be released before a client sees it.
+    /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows. The
+    /// caller must hold back the result until that index is released, which means that no cache has older quantities.
     pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {
         // Before the database is opened, so that it contains every order up to them.
         let (log_index, end) = self.progress();
@@ -101,7 +101,8 @@ impl ReplicatedState {
         (index_of(inner.position.last_applied), inner.state.progress())
     }
 
-    /// Adds to each order how much of it has been returned. Also returns a log index that covers these results.
+    /// Adds to each order how many of its units have been returned. Also returns a log index that is at least as high
+    /// as every entry whose effects the result shows.
     fn with_returns(&self, records: impl IntoIterator<Item = Order>) -> Result<(Vec<ReadOrder>, u64), Fault> {
         let db = self.current_db();
         let mut orders = Vec::new();
@@ -118,6 +119,7 @@ impl ReplicatedState {
         Ok((orders, shown))
     }
 
+    /// Reads one page of the baskets that are held. The page ends early once its baskets have many lines.
     fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
         self.flush_db()?;
         // Holds change and end during the read, so the ids and the baskets must be from one moment.
@@ -142,6 +144,7 @@ impl ReplicatedState {
         Ok(Page { more: items.len() < ids.len(), items, log_index })
     }
 
+    /// Reads one page of an account's positions: what it owns and holds of each stock, sorted by the stock's name.
     fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, Fault> {
         let db = self.flush_db()?;
         let prefix = rows::positions_of(&query.account);

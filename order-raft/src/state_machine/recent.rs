@@ -6,17 +6,18 @@ use std::{collections::VecDeque, sync::Arc};
 use bazaar_server::RequestContext;
 use bazaar_shop::{StockChange, digest::StocksChecksum};
 
-/// In all kept entries together.
+/// The most stock changes that are kept, counted over all entries.
 const RECENT_CHANGES_MAX: usize = 131_072;
 
+/// The stock changes that one applied log entry has made.
 #[derive(Debug)]
 pub struct RecentEntry {
     /// The log index of the entry.
     pub index: u64,
     pub changed: Vec<StockChange>,
-    /// Of all stocks after the entry.
+    /// The checksum of all stocks after the entry.
     pub checksum: StocksChecksum,
-    /// `None` if another replica proposed the entry.
+    /// The request that led to the entry, for logs and traces; `None` if another replica proposed the entry.
     pub context: Option<Arc<RequestContext>>,
 }
 
@@ -28,14 +29,15 @@ pub struct RecentChanges {
     changes: usize,
     /// Invariant: `entries` has every entry in `(covers_after, applied]` that changed a stock.
     covers_after: u64,
-    /// Of all stocks at `covers_after`.
+    /// The checksum of all stocks at the log index `covers_after`.
     first_checksum: StocksChecksum,
     applied: u64,
 }
 
-/// What the entries in `(previous, through]` have changed.
+/// The merged stock changes of a range of log entries, as [`RecentChanges::after`] returns them.
 #[derive(Debug)]
 pub struct RecentRange {
+    /// The log index of the last entry in the range.
     pub through: u64,
     /// One for each changed stock, sorted by name.
     pub changes: Vec<StockChange>,
@@ -44,7 +46,7 @@ pub struct RecentRange {
 }
 
 impl RecentChanges {
-    /// Starts empty at an applied index.
+    /// Starts without entries, for a state that is at the log index `applied` and whose stocks have this checksum.
     pub fn starting_at(applied: u64, checksum: StocksChecksum) -> Self {
         Self { entries: VecDeque::new(), changes: 0, covers_after: applied, first_checksum: checksum, applied }
     }
@@ -77,14 +79,15 @@ impl RecentChanges {
         }
     }
 
-    /// Merges the entries after the index `previous`, and stops after the entry with which it has read `changes_max`
-    /// changes. Returns `None` if some of the entries are no longer in memory.
+    /// Merges the changes of the entries after the index `previous`. It takes whole entries, and stops once it has at
+    /// least `changes_max` changes. Returns `None` if some of the entries are no longer in memory.
     pub fn after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
         if previous < self.covers_after {
             return None;
         }
-        // The range also covers entries that changed no stock. The catalog must learn their indexes, because responses
-        // wait for them (R5), and they can be the floor of a lease (R2).
+        // The range also covers entries that changed no stock. The catalog must learn their indexes too: every response
+        // waits until the catalog has confirmed its index (R5), and the catalog may use a lease only after it has
+        // reached the index that the lease names (R2).
         let mut through = self.applied.max(previous);
         let mut changes = Vec::new();
         let mut contexts = Vec::new();

@@ -1,8 +1,8 @@
 //! Puts one intact state together from several that are damaged in different places, for a recovery.
 //!
-//! Orders and outcomes never change. So where a state cannot be read, any state that is at least as new has the same
-//! rows, and perhaps later ones that must be left out. All other rows change, and only a state that ends at the same
-//! entry can stand in for them. The index is left out: the replicas derive it again.
+//! Orders and outcomes never change once they are written. So if one state cannot read some of them, any state that is
+//! at least as new can supply them; its later rows are left out. All other rows do change, so only a state that ends at
+//! the same log entry can supply those. The index is not copied, because the replicas build it again.
 
 use anyhow::{Result, ensure};
 use bazaar_shop::{apply::rows::INDEX, codec, order::StoredOutcome};
@@ -14,8 +14,8 @@ use super::{
 };
 use crate::raft::fault::Fault;
 
-/// Fills the empty database `copy` with the content of `base`, and reads from `others` what it cannot read there. The
-/// result shares no file with them. Blocks.
+/// Fills the empty database `copy` with the content of `base`. Rows that are damaged in `base` are read from `others`.
+/// The copy shares no file with its sources. Blocks.
 ///
 /// # Errors
 /// If some rows can be read nowhere, or the orders do not match their digest. `copy` is then incomplete.
@@ -43,7 +43,8 @@ pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<(
     Ok(())
 }
 
-/// Reads the keys in order. When a source fails, the next one continues after the last key that was read.
+/// Copies the rows of one column family for which `belongs` is true, in the order of their keys. When a source hits
+/// damage, the next source continues after the last key that was read. Fails if all sources fail at the same place.
 fn copy_family(
     sources: &[&StateDb],
     family: &str,
@@ -52,7 +53,7 @@ fn copy_family(
 ) -> Result<(), Fault> {
     let mut next = Vec::new();
     let mut batch = WriteBatch::default();
-    // The faults at `next`.
+    // The errors of the sources that could not read on from the key `next`.
     let mut faults = Vec::new();
     for source in sources.iter().cycle() {
         let mut options = ReadOptions::default();

@@ -1,5 +1,6 @@
-//! Manages the directories of the state: numbered generations of the database, and checkpoints to send to other
-//! replicas.
+//! Manages the directories of the state: the *generations* of the database, and its *checkpoints*. A generation is a
+//! directory with the live database; each snapshot from the leader starts a new one. A checkpoint is a frozen copy of
+//! the database, which can be sent to other replicas.
 //!
 //! `state/CURRENT` names the generation in use. A received snapshot becomes the next generation when `CURRENT` is
 //! durably replaced. The next start deletes all other generations. A backup is read from a temporary checkpoint.
@@ -22,11 +23,12 @@ use crate::{
 };
 
 const CURRENT: &str = "CURRENT";
-/// The newest checkpoint, and the previous one, which may still be being sent to a follower.
+/// How many checkpoints are kept: the newest, and the previous one, which a follower may still be receiving.
 const CHECKPOINTS_KEPT: usize = 2;
 /// The name of a checkpoint while it is being deleted.
 const SET_ASIDE: &str = "removed";
 
+/// The directories of one replica's state: the generations of its database, and its checkpoints.
 #[derive(Debug)]
 pub struct Generations {
     /// Contains `CURRENT` and the generations.
@@ -37,6 +39,7 @@ pub struct Generations {
     newest: Mutex<Option<(LastApplied, PathBuf)>>,
     /// Held while a checkpoint is created, because building and installing a snapshot may overlap.
     creating: Mutex<()>,
+    /// The directory of the temporary checkpoint from which a backup is read.
     temporary: PathBuf,
     /// Allows one temporary checkpoint at a time.
     temporary_permit: Arc<Semaphore>,
@@ -59,7 +62,8 @@ impl Drop for TemporaryCheckpoint {
 }
 
 impl Generations {
-    /// Creates missing directories, and deletes incomplete and old ones.
+    /// Opens the state's directories in the data directory `root`, and creates those that are missing. Deletes what a
+    /// crash may have left: a temporary checkpoint, and all generations except the current one.
     pub fn open(root: &Path) -> Result<Self> {
         let state = root.join("state");
         let snapshots = root.join("snapshots");
@@ -111,7 +115,8 @@ impl Generations {
             }
             match checked_position(&folder) {
                 Ok(position) => found.push((position, folder)),
-                // The state gives new checkpoints, and they push this one out.
+                // A damaged checkpoint needs no repair. New ones are made from the state, and this one is then deleted
+                // as old.
                 Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
                     tracing::error!("{error:#}; not using it");
                 }
@@ -151,7 +156,8 @@ impl Generations {
         write_durably(&file, name).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Stops using the newest checkpoint if it ends before `purged`.
+    /// Stops using the newest checkpoint if it ends before `purged`, the last purged log entry. A follower that
+    /// received it could not continue from the log.
     pub fn forget_checkpoint_before(&self, purged: Option<LogId>) {
         self.newest.lock().take_if(|(position, _)| position.last_applied < purged);
     }
@@ -161,12 +167,14 @@ impl Generations {
         self.create(db, false)
     }
 
-    /// Like [`Self::make_checkpoint`], for a newest checkpoint that is damaged. Changes nothing unless the new one is
-    /// intact: they share most of their files.
+    /// Creates a checkpoint to replace the newest one, which is damaged. The two share most of their files, so the new
+    /// one is verified first. If it is damaged too, this fails and keeps the old one.
     pub(super) fn replace_checkpoint(&self, db: &StateDb) -> Result<()> {
         self.create(db, true).map(drop)
     }
 
+    /// Creates a checkpoint in a draft folder, gives it its final name, and deletes old ones. Returns its position and
+    /// its path.
     fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
@@ -205,7 +213,7 @@ impl Generations {
         Ok((position, path))
     }
 
-    /// Returns `None` if there already is a temporary checkpoint.
+    /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another one exists.
     pub fn make_temporary_checkpoint(&self, db: &StateDb) -> Result<Option<TemporaryCheckpoint>> {
         let Ok(permit) = Arc::clone(&self.temporary_permit).try_acquire_owned() else { return Ok(None) };
         self.remove_temporary()?;
@@ -217,6 +225,7 @@ impl Generations {
         if self.temporary.exists() { remove(&self.temporary) } else { Ok(()) }
     }
 
+    /// The position and the directory of the newest usable checkpoint, if there is one.
     pub fn newest_checkpoint(&self) -> Option<(LastApplied, PathBuf)> {
         self.newest.lock().clone()
     }
@@ -225,6 +234,7 @@ impl Generations {
         self.newest.lock().as_ref().is_some_and(|(_, newest)| newest == checkpoint)
     }
 
+    /// Deletes all but the last [`CHECKPOINTS_KEPT`] checkpoints. The one in use is never deleted.
     fn remove_old_checkpoints(&self) -> Result<()> {
         let mut all: Vec<PathBuf> =
             folders(&self.snapshots)?.into_iter().filter(|folder| !is_incomplete(folder)).collect();
@@ -263,8 +273,9 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
     Ok(())
 }
 
-/// All generations, complete checkpoints and the replacement in the data directory `root`, as far as they can be listed. Does not need
-/// `CURRENT`, which may be damaged.
+/// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a
+/// replacement that a repair has fetched. Skips folders that cannot be listed, and does not read `CURRENT`, which may
+/// be damaged.
 pub fn stored_states(root: &Path) -> Vec<PathBuf> {
     let generations = folders(&root.join("state")).unwrap_or_default();
     let replacement = Some(root.join(REPLACEMENT_FOLDER)).filter(|folder| folder.exists());
@@ -288,7 +299,7 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
     Ok(StateDb::position_in(&current_generation(&state)?)?.last_applied)
 }
 
-/// The directory of the generation in use, in a replica's directory `state`.
+/// Reads the file `CURRENT` in a replica's folder `state`, and returns the directory of the generation that it names.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
     let name = fs::read(&file).map_err(|error| Fault::damaged(format!("cannot read {}: {error}", file.display())))?;
@@ -299,6 +310,7 @@ pub fn current_generation(state: &Path) -> Result<PathBuf> {
     Ok(state.join(name))
 }
 
+/// Reads the position of a checkpoint, and checks that it matches the name of the checkpoint's directory.
 fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // With a truncated manifest, a checkpoint opens as an earlier state.
@@ -311,13 +323,15 @@ fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     Ok(position)
 }
 
-/// The name has a fixed width, so that names sort by log index.
+/// The directory name of a checkpoint that ends with this entry. Its numbers have a fixed width, so that names sort by
+/// log index.
 fn checkpoint_name(last_applied: Option<LogId>) -> String {
     let (term, index) = last_applied.map_or((0, 0), |id| (id.leader_id.term, id.index));
     format!("checkpoint-{index:020}-term-{term:020}")
 }
 
-/// Complete checkpoints are named `checkpoint-*`. The others are `draft`, RocksDB's `draft.tmp`, and [`SET_ASIDE`].
+/// Whether a folder in `snapshots/` is a checkpoint that is being created or deleted. Complete ones are named
+/// `checkpoint-*`; the others are `draft`, RocksDB's `draft.tmp`, and [`SET_ASIDE`].
 fn is_incomplete(folder: &Path) -> bool {
     !folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"checkpoint-"))
 }

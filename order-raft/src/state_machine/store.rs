@@ -37,22 +37,27 @@ use crate::{
     state_machine::options::{open_to_read, open_writable},
 };
 
-/// Big-endian order number -> [`Order`].
+/// The column family that maps a big-endian order number to its [`Order`].
 pub const ORDERS: &str = "orders";
-/// The hash of an idempotency key -> [`StoredOutcome`].
+/// The column family that maps the hash of an idempotency key to its [`StoredOutcome`].
 pub const OUTCOMES: &str = "outcomes";
-/// Stock name -> [`Stock`].
+/// The column family that maps the name of a stock to the [`Stock`].
 pub const STOCKS: &str = "stocks";
-/// Position, totals, digests by big-endian order number, and the cluster version.
+/// The column family for the keys below, and for the digests that are stored at regular order numbers.
 pub const META: &str = "meta";
 
-/// Baskets, holds, positions, returns and the index: see [`rows`].
+/// The column family for baskets, holds, positions, returns and the index: see [`rows`].
 pub const ROWS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
+/// The key of the [`LastApplied`] record.
 pub const LAST_APPLIED_KEY: &[u8] = b"position";
+/// The key of the number of orders and their digest.
 pub const TOTALS_KEY: &[u8] = b"totals";
+/// The key of the cluster version.
 pub const VERSION_KEY: &[u8] = b"cluster-version";
+/// The key of the highest basket id so far.
 pub const LAST_BASKET_KEY: &[u8] = b"last-basket";
+/// The key of the number of events that are not orders.
 pub const OTHER_EVENTS_KEY: &[u8] = b"other-events";
 pub const TIME_PEAK_KEY: &[u8] = b"time-peak";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
@@ -88,11 +93,11 @@ pub struct StateDb {
     pub(super) path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
-    /// See [`super::ReplicatedState::old_damage`].
+    /// The first damage found in old rows, which does not stop the replica: see [`super::ReplicatedState::old_damage`].
     pub(super) old_damage: OnceLock<Fault>,
 }
 
-/// The first fault of a state database. The replica must then stop.
+/// Holds the first fault of a state database, and wakes those who wait for one. After a fault, the replica must stop.
 pub type Faults = watch::Sender<Option<Fault>>;
 
 /// Records a fault, unless there already is one.
@@ -135,7 +140,8 @@ impl StateDb {
         })
     }
 
-    /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damaged and missing files.
+    /// Reads all of a checkpoint to verify its checksums. Fails only if files are damaged or missing; other errors, and
+    /// a checkpoint that was deleted as a whole, count as success.
     pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), Fault> {
             let db = open_to_read(path)?;
@@ -167,7 +173,7 @@ impl StateDb {
         self.db().cf_handle(name).expect("opening the database creates all families")
     }
 
-    /// Deletes the directory when the database is no longer used.
+    /// Marks this database as replaced. Its directory is then deleted when the database is dropped.
     pub fn retire(&self) {
         self.retired.store(true, std::sync::atomic::Ordering::Release);
     }
@@ -181,14 +187,18 @@ impl StateDb {
         self.decoded(family, codec::decode(bytes))
     }
 
+    /// Passes on the result of decoding a record of `family`. An error is first recorded as a fault.
     pub(super) fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, Fault> {
         result.map_err(|error| self.fault(family, Fault::from(&error)))
     }
 
+    /// Records a RocksDB error in `family` as a fault, and returns that fault.
     pub(super) fn failed(&self, family: &str, error: &rocksdb::Error) -> Fault {
         self.fault(family, Fault::from(error))
     }
 
+    /// Records a fault, and returns it with the database's path in its message. `operation` is a column family or an
+    /// action such as "write". Damage in old rows is only noted; any other fault stops the replica.
     fn fault(&self, operation: &str, fault: Fault) -> Fault {
         let fault = fault.during(format_args!("cannot use the state database {} ({operation})", self.path.display()));
         // Only the reader of a damaged order, outcome or row fails. If that is apply, it stops the replica itself.
@@ -200,11 +210,13 @@ impl StateDb {
         fault
     }
 
+    /// The last applied entry that has been written to this database, and the membership at that entry.
     pub fn position(&self) -> Result<LastApplied, Fault> {
         Ok(self.read(META, LAST_APPLIED_KEY)?.unwrap_or_default())
     }
 
-    /// Durably sets the position and the last basket id, for a state with which a new cluster starts.
+    /// Durably overwrites the position and the last basket id. A restore uses this to turn a backup into the first
+    /// state of a new cluster.
     pub fn bootstrap_at(&self, position: &LastApplied, last_basket: u64) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
@@ -224,11 +236,12 @@ impl StateDb {
         self.db().write_without_wal(batch).map_err(|error| self.failed("write", &error))
     }
 
+    /// The stored number of orders, and the stored digest over them.
     pub fn totals(&self) -> Result<Totals, Fault> {
         Ok(self.read(META, TOTALS_KEY)?.unwrap_or_default())
     }
 
-    /// Computes the totals from all orders.
+    /// Counts and hashes all orders. In an intact database, the result equals [`Self::totals`].
     pub fn compute_totals(&self) -> Result<Totals, Fault> {
         let mut totals = Totals::default();
         for record in self.order_records(0) {
@@ -276,6 +289,7 @@ impl StateDb {
         bytes.map(|bytes| self.decode(family, &bytes)).transpose()
     }
 
+    /// Reads all stocks, as they are at one log index.
     pub fn inventory(&self) -> Result<Inventory, Fault> {
         let snapshot = self.db().snapshot();
         let position: LastApplied = self.read_in(&snapshot, META, LAST_APPLIED_KEY)?.unwrap_or_default();
@@ -340,7 +354,7 @@ impl StateDb {
         })
     }
 
-    /// How many orders those files contain. Order numbers have no gaps, so this is the highest key.
+    /// The number of orders in the database's files. Order numbers have no gaps, so this is the highest key there.
     pub fn orders_in_files(&self) -> Result<u64, Fault> {
         let mut files = self.db().live_files().map_err(|error| self.failed(ORDERS, &error))?;
         files.retain(|file| file.column_family_name == ORDERS);
@@ -348,6 +362,7 @@ impl StateDb {
         Ok(last_keys.map(u64::from_be_bytes).max().unwrap_or(0))
     }
 
+    /// The outcome of the operation with this idempotency key; `None` if the key is new.
     pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, Fault> {
         self.read(OUTCOMES, &key.hashed())
     }
@@ -356,15 +371,17 @@ impl StateDb {
         self.read(ORDERS, &number.to_be_bytes())
     }
 
-    /// At most `limit` orders after a number.
+    /// Reads at most `limit` orders whose numbers are higher than `after`, in order.
     pub fn orders_after(&self, after: u64, limit: usize) -> Result<Vec<Order>, Fault> {
         self.orders_from(after).take(limit).collect()
     }
 
+    /// Iterates over the orders whose numbers are higher than `after`.
     pub(super) fn orders_from(&self, after: u64) -> impl Iterator<Item = Result<Order, Fault>> {
         self.order_records(after).map(|record| self.decode(ORDERS, &record?))
     }
 
+    /// Like [`Self::orders_from`], but yields the encoded records, over which the digest is computed.
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, Fault>> {
         let first = after.saturating_add(1).to_be_bytes();
         // The index reads every order once. That must not push the filters, which trades need, out of the cache.
@@ -392,7 +409,8 @@ impl StateDb {
 
     /// Creates a checkpoint, with hard links where possible, at `path`, which must not exist.
     pub fn checkpoint(&self, path: &Path) -> Result<()> {
-        // It flushes first. After a failed flush, RocksDB refuses all writes, and the replica would have to stop.
+        // Creating a checkpoint first writes RocksDB's memory to files. If that filled the disk, RocksDB would refuse
+        // all later writes, and the replica would have to stop.
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
         require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
@@ -515,7 +533,8 @@ impl Drop for StateDb {
     }
 }
 
-/// Passes the rows for the changes to `write`: column family, key, and the record or `None` to delete it.
+/// Turns applied changes into database rows. Calls `write` for each row with its column family, its key, and its
+/// record, or `None` if the row is to be deleted.
 pub fn put_rows(
     changes: &Changes,
     state: &AppliedState,
@@ -559,6 +578,7 @@ pub fn put_rows(
     put(META, LAST_APPLIED_KEY, &codec::encode(position));
 }
 
+/// The key in [`META`] of the digest over the orders 1 to `number`.
 pub fn digest_key(number: u64) -> Vec<u8> {
     [DIGEST_KEY_PREFIX, &number.to_be_bytes()].concat()
 }

@@ -1,8 +1,9 @@
 //! Creates a new cluster from the data directories of stopped replicas, without changing them.
 //!
-//! This does what an election would do. Every state holds only committed entries, so the newest one that can be
-//! read, with the help of the others, is the start. The entries after it come from the newest log, by term and then index (Raft, section 5.4.1). All of them are
-//! applied, because a replica learns only later that an entry was committed and acknowledged.
+//! A recovery does what an election would do. Every state holds only committed entries, so it starts from the newest
+//! state that can be read, and fills damaged places from the other states. The later entries come from the newest log,
+//! compared by term and then by index (Raft, section 5.4.1). All of them are applied, even those that are not known to
+//! be committed: a replica learns only later that an entry was committed and acknowledged.
 
 #[cfg(test)]
 mod tests;
@@ -47,8 +48,8 @@ struct StoppedReplica {
     cluster_id: Option<String>,
     id: Option<RaftId>,
     log: Option<SalvagedLog>,
-    /// Why the log may end before entries that this replica acknowledged. What is left of it is still used, and can be
-    /// the newest log. But the replica does not count towards the majority which proves that nothing is missing.
+    /// The damage because of which the log may lack entries that this replica acknowledged, if any. What is left of the
+    /// log is still used. But the replica does not count towards the majority that proves that nothing is missing.
     damage: Option<String>,
 }
 
@@ -78,6 +79,7 @@ impl StoppedReplica {
         self.log.as_ref()?.end
     }
 
+    /// Describes this directory for the result of `bazaar recover`.
     fn report(&self) -> RecoverySource {
         RecoverySource {
             directory: self.dir.path().display().to_string(),
@@ -88,7 +90,8 @@ impl StoppedReplica {
     }
 }
 
-/// Decides [`StoppedReplica::damage`] for the data directory `data`.
+/// Returns why the log in the data directory `data` may be incomplete, or `None` if it is intact. `log` is the result
+/// of opening it.
 fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
         Err(_) if !data.join(LOG_FOLDER).exists() => Some("it has no Raft log".into()),
@@ -102,8 +105,9 @@ fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     }
 }
 
-/// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
-/// be missing or empty; if this fails, it is unchanged. Blocks.
+/// Recovers a cluster from `directories`, the data directories of its stopped replicas. Creates the directory `data`
+/// with one data directory for each replica in `config`, which form a new cluster. `data` must be missing or empty; if
+/// this fails, it is unchanged. Blocks.
 ///
 /// # Errors
 /// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing
@@ -174,7 +178,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     })
 }
 
-/// The cluster of all sources that still know theirs.
+/// The id of the cluster to which the sources belong; `None` if none of them can tell. Fails if they name different
+/// clusters.
 fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_deref()?)));
     let Some((path, cluster)) = known.next() else { return Ok(None) };
@@ -188,14 +193,16 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     Ok(Some(cluster))
 }
 
-/// Hints at files that a replica has set aside. They are read only on request, because they may hold wrong orders.
+/// Returns a hint for each folder `damaged-N` inside the `named` directories that the operator has not named too. Such
+/// folders are read only on request, because they may hold wrong orders.
 fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
         named.iter().flat_map(|data| copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
     unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
 }
 
-/// The state databases and checkpoints that are not empty, each with its last entry, the newest first.
+/// Lists the state databases and checkpoints of all sources, each with its last entry, the newest first. Empty ones are
+/// left out, and the errors of unreadable ones are added to `skipped`.
 fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(LogId, PathBuf)> {
     let mut states = Vec::new();
     for path in sources.iter().flat_map(|source| stored_states(source.dir.path())) {
@@ -208,8 +215,9 @@ fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(Lo
     states
 }
 
-/// Copies the first of `states` to `target` whose rows can all be read, there or in the others. Fails if an older intact
-/// state has other orders, because only the operator can find out which one is right.
+/// Copies the newest usable one of `states`, which are sorted newest first, to `target`. A state is usable if each of
+/// its rows can be read from it or from another state. Fails if an older intact state has other orders, because only
+/// the operator can find out which one is right.
 fn copy_newest(
     states: &[(LogId, PathBuf)],
     target: &Path,
@@ -249,7 +257,8 @@ fn copy_newest(
     Ok(())
 }
 
-/// Applies all entries that follow the state. Returns the number of orders up to the entry `committed`.
+/// Applies to `state` all entries in `logs` that follow it. Returns how many orders are certain, because they were made
+/// at or before the entry `committed`.
 fn replay(
     state: &ReplicatedState,
     logs: &[&SalvagedLog],
@@ -270,8 +279,8 @@ fn replay(
     Ok(committed_orders)
 }
 
-/// The entry that follows `last`, from the first of `logs` (the newest first) that has one with this index. So an older
-/// log only supplies what the newer ones have purged or cannot read.
+/// Finds the entry that follows `last`; `None` if the history ends there. `logs` are sorted newest first, and the first
+/// one that has the next index decides. So an older log only supplies what the newer ones have purged or cannot read.
 fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<String>) -> Option<Entry> {
     let index = last.map_or(0, |last| last.index + 1);
     for log in logs {
@@ -296,8 +305,8 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
     None
 }
 
-/// Whether the replicas with intact logs could elect a leader, and the other voters. If they could, the newest of their
-/// logs has every committed entry.
+/// Returns whether the sources with intact logs are a quorum, and the voters of which no intact log was read. If they
+/// are a quorum, the newest of their logs has every committed entry.
 fn count_voters(sources: &[StoppedReplica], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
     // By Raft id: two copies of a directory count once, and that of a replaced replica does not count.
     let intact: BTreeSet<RaftId> =

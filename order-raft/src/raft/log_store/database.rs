@@ -21,17 +21,20 @@ const LOG: &str = "log";
 /// Column family for the keys below.
 const META: &str = "meta";
 
+/// The key of the replica to which the log belongs.
 pub(super) const OWNER: &[u8] = b"owner";
+/// The key of the replica's newest vote.
 pub(super) const VOTE: &[u8] = b"vote";
-/// The last log id that this replica knew to be committed.
+/// The key of the last log id that this replica knew to be committed.
 pub(super) const COMMITTED: &[u8] = b"committed";
-/// The last purged log id.
+/// The key of the last purged log id.
 pub(super) const PURGED: &[u8] = b"purged";
-/// Exists once the log has a sync mark. It tells a deleted mark from a crash during the first start.
+/// This key is written once the file with the sync mark exists. If that file is missing later, the key shows that it
+/// was deleted. Without the key, the first start has merely crashed before creating the file.
 pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
 
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
-/// Includes the memtables that are being flushed.
+/// The most write buffers (memtables) in memory, including those that are being written to files.
 const WRITE_BUFFERS_MAX: i32 = 3;
 /// Small, because the log is read from disk only for followers that are far behind.
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
@@ -40,10 +43,11 @@ const OPEN_FILES_MAX: usize = 256;
 /// RocksDB flushes column families when the write-ahead log exceeds this size. Without a limit, the rarely written
 /// `meta` would keep old files alive.
 const WAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// RocksDB's own text logs.
+/// How many of RocksDB's own diagnostic log files are kept.
 const INFO_LOGS_KEPT: usize = 2;
 
-/// Both column families share one write-ahead log, so a crash never reorders writes.
+/// The log's RocksDB database, with one column family for entries and one for records such as the vote. Both share one
+/// write-ahead log, so a crash never keeps a later write and loses an earlier one.
 pub(super) struct Database {
     db: DB,
     path: PathBuf,
@@ -99,7 +103,7 @@ impl Database {
         self.db.cf_handle(META).expect("opened with the database")
     }
 
-    /// Returns the encoded size in bytes.
+    /// Adds an entry to `changes`, and returns its encoded size in bytes.
     pub(super) fn put_entry(&self, changes: &mut LogBatch, entry: &Entry) -> usize {
         let value = codec::encode(entry);
         changes.0.put_cf(self.log(), log_key(entry.log_id.index), &value);
@@ -123,11 +127,12 @@ impl Database {
         changes.0.delete_range_cf(self.log(), log_key(start), log_key(end));
     }
 
+    /// Adds a record of the `meta` column family, such as the vote, to `changes`.
     pub(super) fn put_meta<T: Serialize>(&self, changes: &mut LogBatch, key: &[u8], value: &T) {
         changes.0.put_cf(self.meta(), key, codec::encode(value));
     }
 
-    /// The changes are readable now, and durable after the next [`Self::sync`].
+    /// Writes the changes atomically. They can be read at once, and are durable after the next [`Self::sync`].
     pub(super) fn write(&self, changes: LogBatch) -> Result<(), Fault> {
         self.db.write(changes.0).map_err(|error| Fault::from(&error))
     }
@@ -144,7 +149,8 @@ impl Database {
         self.db.flush_wal(true).map_err(|error| Fault::from(&error))
     }
 
-    /// Writes everything that is only in memory and in write-ahead files to tables, and begins a new write-ahead file.
+    /// Writes all data that RocksDB holds in memory to table files, and begins a new write-ahead file. The earlier
+    /// write-ahead files are then no longer needed.
     pub(super) fn save_memory(&self) -> Result<(), Fault> {
         // RocksDB begins a new file only when it flushes something. That must come first, or an entry could still go
         // to the old file after its family was flushed.
@@ -162,6 +168,7 @@ impl Database {
         self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(last)).map_err(|error| Fault::from(&error))
     }
 
+    /// Reads a record of the `meta` column family; `None` if it was never written.
     pub(super) fn meta_record<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         let bytes = self.db.get_pinned_cf(self.meta(), key).map_err(|error| self.read_error(&error))?;
         bytes.map(|bytes| decode_meta(&self.path, key, &bytes)).transpose()
@@ -174,7 +181,8 @@ impl Database {
         bytes.map(|bytes| decode_entry(&self.path, index, &bytes)).transpose()
     }
 
-    /// The first and the last index at or after `start`. Reads only keys, so damaged entries do not matter.
+    /// The indexes of the first and the last entry from the index `start` on; `None` if there is none. Decodes only
+    /// keys, so it also works if an entry cannot be decoded.
     pub(super) fn bounds(&self, start: u64) -> io::Result<Option<(u64, u64)>> {
         let end = |mode| {
             let mut options = ReadOptions::default();
@@ -186,6 +194,7 @@ impl Database {
         Ok(end(IteratorMode::Start)?.zip(end(IteratorMode::End)?))
     }
 
+    /// Decodes the log index in a key. A key of the wrong length counts as damage.
     fn index(&self, key: &[u8]) -> io::Result<u64> {
         index_of(key)
             .ok_or_else(|| damaged(&self.path, &format!("an entry's key has {} bytes instead of 8", key.len())))
@@ -206,6 +215,7 @@ impl Database {
         self.scan(start, Some(end), IteratorMode::Start)
     }
 
+    /// Iterates over the entries in `[start, end)`, with their encoded sizes. `mode` says at which end to begin.
     fn scan(
         &self,
         start: u64,
@@ -230,12 +240,13 @@ impl Database {
     }
 }
 
-/// Big-endian, because RocksDB sorts keys by their bytes.
+/// The key of the entry with this index. It is big-endian, so that RocksDB, which compares bytes, sorts entries by
+/// index.
 pub(super) fn log_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// Returns `None` if the key is not 8 bytes long.
+/// The log index in a key; `None` if the key is not 8 bytes long.
 pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.try_into().ok()?))
 }
@@ -265,6 +276,7 @@ pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
     Fault::damaged(format_args!("the Raft log in {} is damaged: {what}", path.display())).into()
 }
 
+/// Chooses how RocksDB treats unreadable records in its write-ahead log when it opens the database at `path`.
 fn recovery_mode(path: &Path) -> DBRecoveryMode {
     if path.with_file_name(SYNC_MARK_FILE).exists() {
         // The log ends before the first unreadable record, because a power failure can leave any bytes after the last

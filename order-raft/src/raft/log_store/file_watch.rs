@@ -1,7 +1,8 @@
-//! Notices files of the log that are deleted while it is in use, for example by a job that cleans up `*.log`.
+//! Notices when files of the Raft log are deleted while the replica runs, for example by a job that cleans up `*.log`.
 //!
-//! Writes and syncs of a deleted file succeed, so the replica would go on acknowledging entries that no restart finds.
-//! But everything in RocksDB's write-ahead files is in its memory too. Writing that to tables makes them unnecessary.
+//! Writes and syncs of a deleted file still succeed, so the replica would go on acknowledging entries that are gone
+//! after a restart. The loss can be repaired, because RocksDB also has the content of its write-ahead files in memory.
+//! The watch makes RocksDB write that content to table files.
 
 use std::{
     collections::BTreeSet,
@@ -13,6 +14,7 @@ use std::{
 use super::database::{Database, damaged};
 use crate::raft::fault::Fault;
 
+/// Watches the write-ahead files of the log's database.
 pub(super) struct FileWatch {
     path: PathBuf,
     db: Weak<Database>,
@@ -31,8 +33,8 @@ impl FileWatch {
         &self.path
     }
 
-    /// Replaces missing write-ahead files. RocksDB deletes some itself, about every 256 MiB. That is a false alarm, and
-    /// costs one small table. Blocks.
+    /// Checks that the needed write-ahead files still exist. If one is missing, saves its content again from memory.
+    /// RocksDB itself deletes a file about every 256 MiB; that false alarm costs only one small table file. Blocks.
     ///
     /// # Errors
     /// If the database itself is gone, or cannot be written.
@@ -64,6 +66,7 @@ impl FileWatch {
     }
 }
 
+/// The numbers of the files `NUMBER.log` in `folder`; `None` if the folder cannot be listed.
 fn write_ahead_files(folder: &Path) -> Option<BTreeSet<u64>> {
     let mut numbers = BTreeSet::new();
     for file in fs::read_dir(folder).ok()? {

@@ -11,18 +11,20 @@ use std::{
 
 use crate::{metrics, raft::fault::Fault};
 
-/// When this many wait, the next append blocks.
+/// The most writes that may wait for an fsync. When the queue is full, the next append blocks.
 const FLUSH_WAITERS_MAX: usize = 16_384;
 
-/// How long a repeated failure waits for the original one, which names the cause.
+/// After a write fails, RocksDB refuses later calls with a message that has no cause. The writer and the flusher can
+/// meet these two errors in either order, so the one without the cause waits this long for the other.
 const CAUSE_WAIT_MAX: Duration = Duration::from_secs(1);
 const CAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Called once, when everything written before it was submitted is durable or could not be made durable.
+/// A callback that waits for an fsync. It is called once: with `Ok` when all writes before its submission are durable,
+/// or with the error that prevented that.
 pub(super) type Waiter = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// The first failure of the store. Nothing is retried after it, because the state of the file is unknown after a failed
-/// fsync.
+/// Remembers the first failure of the log store, and makes all later operations fail with it. Nothing is retried,
+/// because the content of a file is unknown after a failed fsync.
 pub(super) struct Fatal {
     on_fatal: Box<dyn Fn(Fault) + Send + Sync>,
     failure: OnceLock<Fault>,
@@ -30,12 +32,12 @@ pub(super) struct Fatal {
 }
 
 impl Fatal {
-    /// `on_fatal` is called at most once.
+    /// Starts without a failure. `on_fatal` will be called once, with the first failure that is reported.
     pub(super) fn new(on_fatal: impl Fn(Fault) + Send + Sync + 'static) -> Self {
         Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new(), cause_wait_max: CAUSE_WAIT_MAX }
     }
 
-    /// Records a failure. Returns the first recorded failure, which all later calls get too.
+    /// Records a failure, and calls `on_fatal` if it is the first. Always returns the first failure, as an error.
     pub(super) fn report(&self, fault: Fault) -> io::Error {
         if fault.is_repetition() {
             self.wait_for_cause();
@@ -47,7 +49,8 @@ impl Fatal {
         self.check().expect_err("a failure was just recorded")
     }
 
-    /// The writer and the flusher run into the same failure. The one that knows the cause may report it second.
+    /// Gives another thread a moment to report its failure first, because that one names the cause. See
+    /// [`CAUSE_WAIT_MAX`].
     fn wait_for_cause(&self) {
         let deadline = Instant::now() + self.cause_wait_max;
         while self.failure.get().is_none() && Instant::now() < deadline {
@@ -55,7 +58,7 @@ impl Fatal {
         }
     }
 
-    /// Returns the first failure as an error.
+    /// Returns an error if the store has ever failed.
     pub(super) fn check(&self) -> io::Result<()> {
         match self.failure.get() {
             Some(fault) => Err(fault.clone().into()),
@@ -64,14 +67,16 @@ impl Fatal {
     }
 }
 
-/// Dropping it completes the remaining waiters, syncs once more and ends the thread.
+/// The handle of the thread that syncs the log. Dropping it completes the remaining waiters, syncs once more and ends
+/// the thread.
 pub(super) struct Flusher {
     waiters: Option<mpsc::SyncSender<Waiter>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Flusher {
-    /// `sync` must make all earlier writes durable. Its argument is true for the last sync.
+    /// Starts the thread. `sync` must make all earlier writes durable. Its argument is true for the final sync, when
+    /// the log is closed.
     pub(super) fn start(
         fatal: Arc<Fatal>,
         sync: impl FnMut(bool) -> Result<(), Fault> + Send + 'static,
@@ -100,6 +105,7 @@ impl Drop for Flusher {
     }
 }
 
+/// The loop of the flusher thread: takes all queued waiters, syncs once for them, and tells each one the result.
 fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), Fault>) {
     let mut batch: Vec<Waiter> = Vec::new();
     while let Ok(first) = receiver.recv() {
@@ -122,6 +128,7 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
     let _ = flush(fatal, || sync(true));
 }
 
+/// Runs and times one sync, unless the store has already failed. A failure is reported to `fatal`.
 fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<()> {
     // After a failed fsync, Linux marks the unwritten pages as clean. Another fsync would succeed without them ("Can
     // Applications Recover from fsync Failures?", USENIX ATC 2020).
@@ -132,6 +139,7 @@ fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<
     result.map_err(|fault| fatal.report(fault))
 }
 
+/// Updates the metrics for one fsync that has served this many waiters.
 fn count(waiters: usize) {
     metrics::LOG_FLUSHES.counter().increment(1);
     metrics::LOG_CALLBACKS.histogram().record(f64::from(u32::try_from(waiters).unwrap_or(u32::MAX)));

@@ -1,4 +1,5 @@
-//! Makes a log meet a state that it has not produced: one from a backup, from another replica, or from before a repair.
+//! Makes a log continue where a state ends, when the two do not come from the same run. That happens after a restore
+//! from a backup, and after a repair has replaced one of them.
 
 use std::io;
 
@@ -44,7 +45,8 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// Blocks, which does no harm before Raft has started.
+    /// The log id of the entry at `index`; `None` if the log has no such entry. Blocks, which does no harm before Raft
+    /// has started.
     fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
         Ok(self.read_disk(&(index..=index), 0)?.first().map(|entry| entry.log_id))
     }

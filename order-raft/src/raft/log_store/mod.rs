@@ -55,13 +55,14 @@ use crate::raft::{
 /// Limit on the encoded entries in a message to a follower and in one step of apply. A single larger entry is allowed.
 pub const MESSAGE_ENTRIES_BYTES_MAX: usize = 1024 * 1024;
 
-/// The replica to which a log belongs, stored in the log. If it is missing, the original log was lost.
+/// The replica to which a log belongs. It is stored in the log, so that a lost or foreign log can be recognized.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOwner {
     pub cluster_id: String,
     pub id: RaftId,
 }
 
+/// Where the log begins and ends, and how far it has been purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogBounds {
     /// The first entry; `None` if the log is empty.
@@ -105,18 +106,18 @@ impl LogBounds {
     }
 }
 
-/// Behind one mutex, so that readers see consistent positions and entries.
+/// The part of the log store that is in memory. One mutex guards it, so readers see bounds and entries that match.
 struct LogMemory {
     bounds: LogBounds,
     recent: RecentEntries,
-    /// The last committed log id, if it is not written yet. The next append writes it, or the last sync.
+    /// The last committed log id, while it waits to be written with the next append or when the log closes.
     committed: Option<LogId>,
-    /// The sync mark after the next sync. It is raised after a write, and lowered before one.
+    /// What the sync mark will say after the next sync. It is raised after an append, and lowered before a truncation.
     mark: SyncMark,
 }
 
 impl LogMemory {
-    /// Adds the committed log id to a write.
+    /// Moves the committed log id into `changes`, if one is waiting to be written.
     fn take_committed(&mut self, db: &Database, changes: &mut LogBatch) {
         if let committed @ Some(_) = self.committed.take() {
             db.put_meta(changes, COMMITTED, &committed);
@@ -132,7 +133,7 @@ pub struct LogStore {
     flusher: Arc<Flusher>,
     mark_file: Arc<SyncMarkFile>,
     db: Arc<Database>,
-    /// Gets each truncation. Only Raft's clone has it.
+    /// Is called with an event for each truncation. Only the clone that Raft uses has it.
     on_event: Option<OnEvent>,
 }
 
@@ -189,7 +190,7 @@ impl LogStore {
         Ok(log)
     }
 
-    /// A clone that reports the entries that it truncates.
+    /// Returns a clone that calls `on_event` whenever it truncates entries.
     pub(crate) fn reporting_to(&self, on_event: OnEvent) -> Self {
         Self { on_event: Some(on_event), ..self.clone() }
     }
@@ -209,8 +210,8 @@ impl LogStore {
         self.mark_file.sync_time()
     }
 
-    /// Prepares for a write after which the log ends at `last`. If that is before the sync mark, the mark must go back
-    /// first and durably; otherwise a crash after the write would look like damage.
+    /// Durably lowers the sync mark to `last`, if it is beyond that. Call this before a write that shortens the log;
+    /// otherwise a crash after the write would leave a log that ends before its mark, which looks like damage.
     async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
         let mark = self.state.lock().mark;
         let lowered = SyncMark { last, ..mark };
@@ -221,7 +222,7 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// The owner; `None` in a new log.
+    /// The replica to which this log belongs; `None` in a new log.
     pub fn owner(&self) -> io::Result<Option<LogOwner>> {
         self.db.meta_record(OWNER)
     }
@@ -232,7 +233,7 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// Ends the replica for damage that the log cannot see itself.
+    /// Stops the replica because its log must not be used, for example because the log turns out to be an old copy.
     pub(crate) fn fail(&self, fault: Fault) {
         self.fatal.report(fault);
     }
@@ -246,8 +247,8 @@ impl LogStore {
         self.db.log_file_bytes().map_err(io::Error::other)
     }
 
-    /// At most `limit` entries after the index `after` (`None`: from the first one), and at most 1 MiB. May read the
-    /// disk, so do not call it on the runtime's threads.
+    /// Reads the entries after the index `after` (`None`: from the first one): at most `limit`, and about 1 MiB. May
+    /// read the disk, so do not call it on the runtime's threads.
     pub fn entries(&self, after: Option<u64>, limit: usize) -> io::Result<Vec<Entry>> {
         let Some(start) = after.map_or(Some(0), |after| after.checked_add(1)) else { return Ok(Vec::new()) };
         let start = start.max(self.bounds().first.unwrap_or(start));
@@ -277,7 +278,7 @@ impl LogStore {
         receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the Raft log has stopped")))
     }
 
-    /// The record is durable after the next flush.
+    /// Writes a record such as the vote. The record is durable after the next flush.
     fn put_meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
         let mut changes = LogBatch::default();
         self.db.put_meta(&mut changes, key, value);
@@ -304,7 +305,7 @@ impl LogStore {
         tokio::task::spawn_blocking(move || log.read_disk(&range, bytes_max)).await.map_err(io::Error::other)?
     }
 
-    /// Returns `None` if the disk must be read.
+    /// Like [`Self::read`], but only from the cache of recent entries. Returns `None` if the disk must be read.
     fn read_memory(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
         let state = self.state.lock();
         match state.bounds.clamp(range) {
@@ -313,11 +314,12 @@ impl LogStore {
         }
     }
 
-    /// A failed read is fatal, because a replica must not run without a part of its log.
+    /// Reads entries from the database. A failure is fatal, because a replica must not run without a part of its log.
     fn read_disk(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         self.read_unchecked(range, bytes_max).map_err(|error| self.fatal.report(error.into()))
     }
 
+    /// Like [`Self::read_disk`], but an error is only returned, and does not stop the replica.
     fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let state = self.state.lock();
         let Some((start, end)) = state.bounds.clamp(range) else { return Ok(Vec::new()) };
@@ -345,8 +347,8 @@ impl LogStore {
         damaged(self.db.path(), &format!("entry {index} is missing"))
     }
 
-    /// Frees disk space once the purge is durable. If files were deleted earlier, a power failure could leave a log
-    /// that has lost entries after its stored purged position.
+    /// Deletes the files of the entries up to the index `last`, once their purge is durable. If the files were deleted
+    /// earlier, a power failure could undo the purge and leave a log that lacks its first entries.
     fn delete_purged_files(&self, last: u64) {
         let db = Arc::clone(&self.db);
         self.flusher.submit(Box::new(move |durable| {
@@ -359,6 +361,7 @@ impl LogStore {
     }
 }
 
+/// Reads where the log begins and ends. Fails if there is a gap after the last purged entry.
 fn find_bounds(db: &Database) -> io::Result<LogBounds> {
     let purged: Option<LogId> = db.meta_record(PURGED)?;
     let start = purged.map_or(0, |id| id.index + 1);

@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 
 use crate::raft::types::Entry;
 
-/// Encoded size.
+/// The limit on the total size of the cached entries, measured in their encoded form.
 const RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 const RECENT_ENTRIES_MAX: usize = 65_536;
 
-/// A contiguous range at the end of the log. Cloned entries share their payload.
+/// A cache of the newest log entries, without gaps. Reading from it is cheap, because clones of an entry share its
+/// payload.
 #[derive(Debug)]
 pub(super) struct RecentEntries {
-    /// Encoded size in bytes, and the entry. Invariant: the indexes have no gaps.
+    /// Each entry with its encoded size in bytes, oldest first. Invariant: the indexes have no gaps.
     entries: VecDeque<(usize, Entry)>,
     bytes: usize,
     bytes_max: usize,

@@ -17,6 +17,7 @@ pub(crate) fn synced_end(path: &Path) -> Option<LogId> {
     SyncMark::read(path).ok()??.last
 }
 
+/// The log of a stopped replica, opened read-only so that as much as possible can be read despite damage.
 pub(crate) struct SalvagedLog {
     db: Database,
     purged: Option<LogId>,
@@ -25,7 +26,7 @@ pub(crate) struct SalvagedLog {
     pub committed: Option<LogId>,
     /// The last entry that can be read, or else the last purged one.
     pub end: Option<LogId>,
-    /// The damage that may hide entries after `end`.
+    /// The damage that was found, if any. The log may then have had more entries after `end`.
     pub error: Option<anyhow::Error>,
 }
 
@@ -56,7 +57,7 @@ impl SalvagedLog {
         Ok(Self { db, purged, owner, committed, end: last.map(|entry| entry.log_id).or(purged), error })
     }
 
-    /// Returns `None` if the entry is purged or after the end.
+    /// Reads the entry at `index`; `None` if it is purged or after the end of the log.
     pub(crate) fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
         if self.purged.is_some_and(|purged| index <= purged.index) {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! Reads the log of a stopped replica without changing a file. Entries that cannot be read are reported as such.
+//! Reads the log of a stopped replica for `bazaar log --data`, without changing a file. An entry that cannot be read is
+//! listed with its error.
 
 use std::{io, path::Path};
 
@@ -62,6 +63,7 @@ fn shown(start: u64, last: u64, after: Option<u64>, limit: u64) -> std::ops::Ran
     from..end
 }
 
+/// Converts the result of reading the entry at `index` for display. A missing or damaged entry is shown as unreadable.
 fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>, committed: Option<LogId>) -> StoppedEntry {
     let unreadable = |error: String| StoppedEntry::Unreadable { index, error };
     match entry {

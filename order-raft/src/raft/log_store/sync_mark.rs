@@ -39,12 +39,12 @@ const SYNC_EVERY: Duration = Duration::from_millis(100);
 /// How often an unchanged mark is written and synced. This finds a disk that hangs while nobody trades.
 const IDLE_SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// What a replica must remember to vote safely.
+/// How far the log has been synced. A replica whose log lacks this vote or this entry must not vote.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncMark {
     /// The term of the newest vote.
     pub(super) term: u64,
-    /// The last entry, which may be purged.
+    /// The last entry of the log, or the last purged one if the log is empty.
     pub(super) last: Option<LogId>,
 }
 
@@ -62,7 +62,8 @@ impl SyncMark {
         }
     }
 
-    /// Describes what a log that ends at `found` lacks; `None` if it has everything up to this mark.
+    /// Compares this mark with `found`, the actual end of a log. Returns a description of what that log lacks, or
+    /// `None` if it has everything up to this mark.
     pub(super) fn missing_from(&self, found: &Self) -> Option<String> {
         // Log ids are ordered by term first, so the index needs its own comparison.
         let index = |mark: &Self| mark.last.map(|id| id.index);
@@ -80,7 +81,8 @@ impl SyncMark {
         }
     }
 
-    /// A CRC-32 of the rest, the length of the record, the record, and zeros.
+    /// The content of the file: a CRC-32 of all later bytes, one byte for the length of the encoded mark, that mark,
+    /// and zeros as padding.
     fn encode(&self) -> [u8; FILE_BYTES] {
         let record = codec::encode(self);
         let mut bytes = [0; FILE_BYTES];
@@ -91,6 +93,7 @@ impl SyncMark {
         bytes
     }
 
+    /// The reverse of [`Self::encode`]; `None` if the bytes are damaged.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (length, record) = bytes.get(CHECKSUM_BYTES..)?.split_first()?;
         let mark: Self = codec::decode(record.get(..usize::from(*length))?).ok()?;
@@ -99,12 +102,13 @@ impl SyncMark {
     }
 }
 
-/// The open file. Dropping it ends the thread that syncs it.
+/// The open file of the sync mark, with a thread that syncs it in the background. Dropping it ends that thread.
 pub(super) struct SyncMarkFile {
     shared: Arc<MarkFile>,
     _keeps_syncing: mpsc::Sender<()>,
 }
 
+/// What the flusher, which writes the mark, shares with the thread that syncs it.
 struct MarkFile {
     file: File,
     log: PathBuf,
@@ -117,7 +121,8 @@ struct MarkFile {
 }
 
 impl SyncMarkFile {
-    /// Durably writes the mark of a log that is durable up to `mark`. The thread that syncs the mark also checks `files`.
+    /// Durably creates the file with `mark`, up to which the log must already be durable. Starts the thread that keeps
+    /// the file synced. That thread also runs the checks of `files`, and reports failures to `fatal`.
     pub(super) fn create(mark: SyncMark, fatal: Arc<Fatal>, files: FileWatch) -> io::Result<Self> {
         let log = files.path();
         let path = log.with_file_name(SYNC_MARK_FILE);
@@ -136,13 +141,14 @@ impl SyncMarkFile {
         Ok(Self { shared, _keeps_syncing: keeps_syncing })
     }
 
-    /// How long a sync takes now: the shorter of the last two, because a single slow one means little.
+    /// How long a sync currently takes. This is the shorter of the last two, because a single slow one means little.
     pub(super) fn sync_time(&self) -> Duration {
         let [before, last] = *self.shared.sync_times.lock();
         before.min(last)
     }
 
-    /// Records that the log is durable up to `mark`. `is_last` says that the log is being closed.
+    /// Records that the log is durable up to `mark`. The file is synced at once only if the mark goes back, or if
+    /// `is_last` says that the log is being closed. Otherwise the background thread syncs it.
     pub(super) fn write(&self, mark: SyncMark, is_last: bool) -> io::Result<()> {
         let mut written = self.shared.written.lock();
         self.shared.file.write_all_at(&mark.encode(), 0)?;
@@ -163,7 +169,8 @@ impl SyncMarkFile {
 }
 
 impl MarkFile {
-    /// Syncs the file until the sender of `dropped` is dropped.
+    /// The loop of the background thread. It checks the log's files, and syncs the mark if that has changed or was last
+    /// synced a second ago. It ends when the sender of `dropped` is dropped.
     fn keep_synced(
         &self,
         mut synced: SyncMark,

@@ -10,11 +10,13 @@ use serde_json::{Value, json};
 
 use crate::raft::types::{Entry, LogId, RaftMetrics};
 
+/// The term and the index of a log id, in the form that the API uses.
 pub fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
-/// The log as Raft reported it at one moment.
+/// Summarizes the log from openraft's metrics: its ends, how far it is committed and applied, and where each term
+/// begins.
 pub fn log_view(metrics: &RaftMetrics) -> LogView {
     let ids = &metrics.log_id_list;
     let start = ids.purged().map_or(0, |purged| purged.index + 1);
@@ -45,8 +47,8 @@ pub fn log_view(metrics: &RaftMetrics) -> LogView {
     }
 }
 
-/// `committed` is the replica's commit index. Read it before the entry, which could otherwise have been overwritten by the
-/// one that is committed.
+/// Decodes an entry for display. `committed` is the replica's last committed entry. The caller must read it before it
+/// reads `entry`; otherwise an entry that was replaced in between could be shown as committed.
 pub fn entry_view(entry: &Entry, committed: Option<LogId>) -> Result<EntryView, DecodeError> {
     let mut time = None;
     let (kind, items) = match &entry.payload {
@@ -67,6 +69,7 @@ pub fn entry_view(entry: &Entry, committed: Option<LogId>) -> Result<EntryView, 
     Ok(EntryView { index, term, committed, kind: kind.to_owned(), time, items })
 }
 
+/// A label for an entry: the kind of its operations, or "mixed". An entry without operations only lets holds expire.
 fn kind(command: &Command) -> &'static str {
     match command.operations.split_first() {
         None => "expiry",
@@ -75,7 +78,7 @@ fn kind(command: &Command) -> &'static str {
     }
 }
 
-/// The fields of the operation that are set, and a `text` for people.
+/// Converts an operation to a JSON object, with those of its fields that are set and a description in `text`.
 fn item(operation: &Operation) -> Value {
     let mut item = json!({ "text": text::describe(operation) });
     // Serde wraps the fields in an object with the name of the variant.
