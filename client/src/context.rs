@@ -1,4 +1,4 @@
-//! The global flags, and what every command gets from them.
+//! The global flags, and the [`Context`] that every command gets from them.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -50,11 +50,12 @@ pub struct GlobalArgs {
     pub color: Colour,
 }
 
+/// What every command needs: a client for the frontend, a printer for its results, and the cluster's configuration.
 #[derive(Debug, Clone)]
 pub struct Context {
     pub frontend: Frontend,
     pub printer: Printer,
-    /// Whether commands use this frontend without `--url`.
+    /// Whether `frontend` has the URLs that the command would also use without `--url`.
     pub is_default_url: bool,
     /// Whether the command connects through the operator's bundle of `bazaar setup`.
     pub has_bundle: bool,
@@ -63,8 +64,10 @@ pub struct Context {
 }
 
 impl Context {
-    /// `data` is the `--data` of a command for a local cluster. The TLS files must exist only if the command connects to a
-    /// running process.
+    /// Builds the context from the global flags. `data` is the value of `--data`, if the command controls a local
+    /// cluster. Certificates and tokens are loaded only if `needs_connection` is set.
+    ///
+    /// This also records which cluster the user has selected, so that commands in advice can name the same one.
     pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, needs_connection: bool) -> Result<Self> {
         let has_url = args.url.is_some();
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
@@ -80,6 +83,8 @@ impl Context {
         Self::with_config(args, config, needs_connection)
     }
 
+    /// Builds the context once the configuration file is known. Without `--url`, the frontend's address comes from that
+    /// file. With the operator's bundle, the client gets the frontends on the hosts of all replicas.
     fn with_config(args: GlobalArgs, config: PathBuf, needs_connection: bool) -> Result<Self> {
         let is_explicit = args.config.is_some();
         let GlobalArgs { url, access, output, color, .. } = args.clone();
@@ -106,14 +111,15 @@ impl Context {
         Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config, args })
     }
 
-    /// The same context with other credentials, ready to connect. `None` keeps those of the flags.
+    /// Returns a copy of this context with its certificates and token loaded, so that it can send requests. They come
+    /// from `access`, or from the global flags if that is `None`.
     pub(crate) fn connected(&self, access: Option<AccessArgs>) -> Result<Self> {
         let access = access.unwrap_or_else(|| self.args.access.clone());
         Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), true)
     }
 
-    /// Fails if neither a URL nor a configuration names the cluster. Any cluster could have the default address, so only
-    /// commands that read may try it.
+    /// Fails if the user gave no `--url` and there is no configuration file. Commands that write call this first,
+    /// because any cluster could be listening at the default address.
     pub(crate) fn must_name_cluster(&self) -> Result<()> {
         if self.args.url.is_none() && !self.config.exists() {
             let why = "cannot tell which cluster you mean; run this in its checkout, or add --config or --url";
@@ -122,8 +128,10 @@ impl Context {
         Ok(())
     }
 
-    /// For commands that write through the addresses in the configuration. Fails if `--url` names another cluster, or if
-    /// that is unknown and the user has not named the configuration.
+    /// Fails if `--url` and the configuration file name different clusters. Commands that write to the addresses in the
+    /// configuration call this first, so that they do not change a cluster that the user did not mean.
+    ///
+    /// If the ids of the clusters cannot be compared, this passes only if the user gave `--config` explicitly.
     pub(crate) async fn must_match_url(&self) -> Result<()> {
         if self.is_default_url {
             return Ok(());
@@ -147,22 +155,24 @@ impl Context {
         Ok(())
     }
 
+    /// The path of the cluster's configuration file, which may not exist.
     pub fn config_path(&self) -> PathBuf {
         self.config.clone()
     }
 
-    /// The same context with another frontend.
+    /// Returns a copy of this context whose requests go to the process at `url`.
     pub fn at(&self, url: &str) -> Result<Self> {
         let frontend = Frontend::reached_by(self.frontend.access().clone(), url)?;
         Ok(Self { frontend, ..self.clone() })
     }
 
-    /// Waits for the frontend's response to a request.
+    /// Awaits a request to the frontend. If that takes long, the user is told what the command is waiting for.
     pub async fn wait_for<T>(&self, request: impl Future<Output = T>) -> T {
         self.printer.wait_for(&format!("a response from {}", self.frontend.choose().await), request).await
     }
 
-    /// Fails with the operator's bundle, whose processes run on other machines.
+    /// Fails if the configuration is part of an operator's bundle. The processes of such a cluster run on other
+    /// machines, where this program cannot start or signal them.
     pub(crate) fn must_be_local(&self) -> Result<()> {
         if self.config.with_file_name(OPERATOR_FILE).exists() {
             let shown = self.config.display();
@@ -175,7 +185,7 @@ impl Context {
         Ok(())
     }
 
-    /// Reads the cluster's configuration. Fails if a call to one of its addresses would expose the token.
+    /// Reads the cluster's configuration. Fails if the token would travel unprotected to one of the addresses in it.
     pub fn cluster(&self) -> Result<ClusterConfig> {
         let config = read_cluster_config(&self.config)?;
         let access = self.frontend.access();
@@ -189,8 +199,10 @@ impl Context {
     }
 }
 
-/// The frontend's public address. Most commands need nothing else from the configuration, so they work without a file.
-/// But a file that was given explicitly must be readable: the default address could belong to another cluster.
+/// Finds the address of the frontend's public listener. Without a configuration file, that is the default address.
+///
+/// `is_explicit` says that the user gave `--config`. The file must then be readable, because the default address could
+/// belong to another cluster.
 fn frontend_address(config: &Path, is_explicit: bool) -> Result<SocketAddr> {
     let in_file = if !is_explicit && !config.exists() {
         FrontendConfig::default().public
@@ -202,8 +214,8 @@ fn frontend_address(config: &Path, is_explicit: bool) -> Result<SocketAddr> {
     Ok(reachable(variable.unwrap_or(in_file)))
 }
 
-/// The address under which this machine reaches a listener. One that is bound to all addresses is reached through
-/// loopback, which is also the address that its certificate names.
+/// Turns the address on which a process listens into one to which this machine can connect. A wildcard such as
+/// `0.0.0.0` becomes the loopback address, which is also the address in the process's certificate.
 pub(crate) fn reachable(mut listener: SocketAddr) -> SocketAddr {
     match listener.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => listener.set_ip(Ipv4Addr::LOCALHOST.into()),

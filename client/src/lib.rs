@@ -1,4 +1,9 @@
-//! `bazaar`, the command-line client.
+//! `bazaar`, the command-line client: it trades, operates a cluster, and measures it.
+//!
+//! The program has no data of its own. It finds the cluster that the user means, sends HTTP requests to its processes,
+//! and prints the result as text for people or as JSON for scripts. It can also start a whole cluster on this machine.
+//!
+//! # The parts
 //!
 //! Each of these modules uses only the ones above it:
 //!
@@ -9,9 +14,27 @@
 //! - [`load`]: the load loop that verifies its results.
 //! - [`context`]: the global flags, which every command gets.
 //! - [`local_cluster`]: starts, stops and kills the processes of a cluster on this machine.
-//! - [`commands`]: one module per command, grouped as in `bazaar --help`. A command collects data, prints a report, and
-//!   returns an error if something is wrong. Experiments may use the other two groups, but not the reverse.
-//! - [`cli`]: the command tree. A new command gets a variant, a place in a group, and a line in `run` there.
+//! - [`commands`]: one module per command, grouped as in `bazaar --help`.
+//! - [`cli`]: the command tree, and the call of the chosen command.
+//!
+//! # Invariants
+//!
+//! - A command, and any command that it suggests, acts on the cluster that the user has selected.
+//! - If the outcome of a trade is unknown, the error says so, and names the idempotency key for a safe retry.
+//! - A token leaves the machine only with TLS, unless the user allows otherwise.
+//! - Results go to standard output. Notes and errors go to standard error, and the exit code tells the kind of failure.
+//!
+//! # An example
+//!
+//! The user types `bazaar buy GameStart 3`.
+//!
+//! 1. [`cli::main`] parses the arguments.
+//! 2. [`location`] finds `config/cluster.toml`, and [`context::Context`] takes the frontend's address from it.
+//! 3. [`commands::trading::trade::run`] generates an idempotency key, and sends the trade through
+//!    [`api::frontend::Frontend`].
+//! 4. [`output`] prints the order. If the trade has failed, it prints the reason and chooses the exit code.
+//!
+//! Begin reading at [`cli::main`], and follow these steps.
 
 pub mod api;
 pub mod cli;

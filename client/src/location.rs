@@ -12,30 +12,33 @@ use std::{
 
 use rustix::process::geteuid;
 
-/// The configuration in a checkout or in the unpacked tarball.
+/// The path of the configuration file within a checkout or an unpacked tarball.
 pub const CONFIG_DEFAULT: &str = "config/cluster.toml";
 /// The configuration that the Debian package installs.
 const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
-/// `scripts/cluster` names its own checkout in this variable.
+/// The environment variable in which `scripts/cluster` passes the path of its checkout.
 const CHECKOUT_VARIABLE: &str = "BAZAAR_CHECKOUT";
-/// The file in a data directory that names the configuration of its last start. A relative path starts at the parent of
-/// the data directory, so that it stays right when a checkout is copied or moved.
+/// The file in a data directory that names the configuration with which the cluster was last started. A relative path
+/// in it starts at the parent of the data directory, so that it stays right when a checkout is copied or moved.
 pub(crate) const CONFIG_NOTE: &str = "run/config";
 
-/// The configuration of a command without `--config`. The file may not exist.
+/// Chooses the configuration file for a command without `--config`. That is the file with which the cluster in `data`
+/// was last started, or else that of the checkout of `scripts/cluster`, or else the nearest one. It may not exist.
 pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
     let of_script = || Some(Path::new(&env::var_os(CHECKOUT_VARIABLE)?).join(CONFIG_DEFAULT));
     data.and_then(config_of).or_else(of_script).unwrap_or_else(|| nearest_config(has_url))
 }
 
-/// The configuration of the checkout around the current folder, or around this program, or else the installed one.
-/// A command with a URL has named its cluster, so it does not search for a checkout.
+/// Searches for a configuration file: in the checkout that contains the current folder, then in the checkout that
+/// contains this program, and then in `/etc/bazaar`.
+///
+/// If the user gave `--url` (`has_url`), the cluster is already named, so parent folders are not searched.
 pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_DEFAULT).exists() {
         return CONFIG_DEFAULT.into();
     }
     if !has_url {
-        // Anybody can write to some folders on the way up, such as /tmp.
+        // Accept only the user's own files, because anybody can write to some parent folders, such as /tmp.
         let is_own = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.uid() == geteuid().as_raw());
         for start in [env::current_dir(), env::current_exe()].into_iter().flatten() {
             if let Some(file) = start.ancestors().map(|folder| folder.join(CONFIG_DEFAULT)).find(is_own) {
@@ -53,7 +56,8 @@ pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
     Some(resolved(data).parent()?.join(noted))
 }
 
-/// The data directory of a command without `--data`: `data` beside the configuration, or beside its folder `config`.
+/// Chooses the data directory for a command without `--data`. It is called `data`, and lies beside the configuration
+/// file, or beside the file's folder if that is called `config`.
 pub(crate) fn implied_data(config: &Path) -> PathBuf {
     // Nobody expects data in /etc.
     if config == Path::new(CONFIG_INSTALLED) {
@@ -66,7 +70,8 @@ pub(crate) fn implied_data(config: &Path) -> PathBuf {
     }
 }
 
-/// The absolute path without symbolic links, also if the end of it does not exist.
+/// Makes a path absolute and resolves its symbolic links. Unlike `canonicalize`, this also works if the path does not
+/// exist.
 pub(crate) fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match (path.canonicalize(), path.parent(), path.file_name()) {

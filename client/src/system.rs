@@ -8,10 +8,12 @@ use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate
 
 pub(crate) use self::timer::Timer;
 
-/// A process has no environment for a moment while it starts its program. It is read so often, with this pause.
+/// While a process executes a new program, its environment appears empty for a moment. So an empty environment is read
+/// again, up to this many times in all.
 const ENVIRONMENT_READS_MAX: usize = 20;
 const ENVIRONMENT_PAUSE: Duration = Duration::from_millis(5);
 
+/// Whether a process runs, has been paused by a signal, or has exited and released its ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
     Running,
@@ -19,6 +21,7 @@ pub(crate) enum ProcessState {
     Exited,
 }
 
+/// Reads processes from the operating system. `environment` says whether to read their environment variables too.
 fn read_processes(which: ProcessesToUpdate, environment: UpdateKind) -> Result<System> {
     let mut system = System::new().context("cannot list the processes")?;
     let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environment);
@@ -31,11 +34,14 @@ pub(crate) fn process_ids() -> Result<Vec<u32>> {
     Ok(read_processes(ProcessesToUpdate::All, UpdateKind::Never)?.processes().keys().map(|pid| pid.as_u32()).collect())
 }
 
+/// Whether `ps` still lists a process, and not as a zombie. On macOS, that reveals a process that is in the middle of
+/// exiting.
 fn is_exiting(pid: Pid) -> bool {
     let listed = std::process::Command::new("/bin/ps").args(["-o", "stat=", "-p", &pid.to_string()]).output();
     listed.is_ok_and(|listed| listed.stdout.trim_ascii().first().is_some_and(|state| *state != b'Z'))
 }
 
+/// Reads the state of a process. A process that is exiting counts as running until it has released its ports.
 pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
     let pid = Pid::from_u32(pid);
     // Linux reports the state of the main thread. Another one may still wait for the disk, and keeps the ports open.
@@ -50,8 +56,10 @@ pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
     })
 }
 
-/// An environment variable of a process that leads its process group, and that this user may signal. Returns `None` for
-/// all other processes, such as the children that have inherited the variable.
+/// Reads the environment variable `name` of another process.
+///
+/// Returns `None` unless this user may signal the process and it leads its process group. The second condition excludes
+/// the children of a server, which have inherited the variable.
 pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<String>> {
     let Some(id) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) else { return Ok(None) };
     // Linux also shows the processes of containers, for which the same path means another directory.
@@ -76,7 +84,8 @@ pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<St
     Ok(None)
 }
 
-/// Whether a process is in the same Linux namespace of a kind such as `net` as this one. Always true on other systems.
+/// Whether a process is in the same Linux namespace as this program. `kind` is the kind of namespace, such as `net` or
+/// `pid`. On other systems, this is always true.
 pub(crate) fn shares_namespace(pid: u32, kind: &str) -> bool {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok() == fs::read_link(format!("/proc/self/ns/{kind}")).ok()
 }
@@ -94,6 +103,7 @@ pub(crate) fn ignores_hangup() -> bool {
     }
 }
 
+/// Whether a file system is mounted at `folder`. Such a folder cannot be renamed.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -103,6 +113,7 @@ pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
     Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
+/// Whether a file system is mounted at `folder`. Such a folder cannot be renamed.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
@@ -119,7 +130,8 @@ mod timer {
     };
     use tokio::io::{Interest, unix::AsyncFd};
 
-    /// A timer of the operating system. Those of the runtime have a resolution of one millisecond, which is too coarse.
+    /// A precise timer of the operating system. Tokio's timers have a resolution of one millisecond, which is too
+    /// coarse for pacing requests.
     #[derive(Debug)]
     pub(crate) struct Timer(AsyncFd<OwnedFd>);
 

@@ -1,4 +1,7 @@
-//! TLS and authentication for connections to the bazaar's processes.
+//! Finds the certificates and the token with which a command connects to the processes of a cluster.
+//!
+//! Flags take precedence over the configuration. Without flags, the certificates come from `[tls]` in `cluster.toml`,
+//! and the token comes from the operator's bundle, the folder that `bazaar setup` writes for the operator.
 
 use std::path::Path;
 
@@ -37,7 +40,7 @@ pub struct AccessArgs {
     pub token_over_http: bool,
 }
 
-/// What every connection needs. Cheap to clone.
+/// The credentials with which a command connects: its TLS settings and its token. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     connector: Connector,
@@ -45,12 +48,13 @@ pub struct Access {
     authorization: Option<String>,
     has_bundle_token: bool,
     token_over_http: bool,
-    /// The flags that were given, as environment variables.
+    /// The access flags that the user gave, as names and values of environment variables.
     variables: Vec<(&'static str, String)>,
 }
 
 impl AccessArgs {
-    /// Reads the files.
+    /// Loads the certificates and chooses the token. Where a flag is missing, the value comes from the configuration
+    /// file `config`, or from `operator`, the settings in the operator's bundle.
     pub fn resolve(self, config: &Path, operator: Option<OperatorConfig>) -> Result<Access> {
         let connector = self.connector(tls_of(config, &Identity::Operator.to_string()))?;
         let variables = self.variables();
@@ -69,6 +73,7 @@ impl AccessArgs {
         Ok(Access { caller, connector, authorization, has_bundle_token, token_over_http, variables })
     }
 
+    /// Returns the flags that the user gave, as names and values of environment variables.
     fn variables(&self) -> Vec<(&'static str, String)> {
         let given = [
             ("BAZAAR_CA", &self.ca),
@@ -80,6 +85,8 @@ impl AccessArgs {
         given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect()
     }
 
+    /// Loads the TLS files. A file that a flag names takes precedence over the one in `in_config`. TLS is off if
+    /// neither names a certificate authority.
     fn connector(&self, in_config: Option<TlsConfig>) -> Result<Connector> {
         let certified_key = match (&self.certificate, &self.certificate_key) {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
@@ -96,7 +103,8 @@ impl AccessArgs {
     }
 }
 
-/// The configuration with the same environment variables applied as in the servers. `None` if it cannot be read.
+/// Reads the configuration as a server would, which means that environment variables can override its security
+/// settings. Returns `None` if the file cannot be read or is invalid.
 pub(crate) fn config_of_servers(path: &Path) -> Option<ClusterConfig> {
     let text = std::fs::read_to_string(path).ok()?;
     let mut config = ClusterConfig::parse(&text).ok()?;
@@ -105,7 +113,8 @@ pub(crate) fn config_of_servers(path: &Path) -> Option<ClusterConfig> {
     Some(config)
 }
 
-/// The `[tls]` section for a process.
+/// Returns the `[tls]` section of the configuration at `path`, with `{process}` in its file names replaced by
+/// `process`. Returns `None` if TLS is off or the configuration cannot be read.
 pub(crate) fn tls_of(path: &Path, process: &str) -> Option<TlsConfig> {
     let mut tls = config_of_servers(path)?.tls?;
     for file in tls.files_mut() {
@@ -114,16 +123,19 @@ pub(crate) fn tls_of(path: &Path, process: &str) -> Option<TlsConfig> {
     Some(tls)
 }
 
-/// The operator's certificate and key. `None` for users who cannot read the key: they can still trade.
+/// Returns the paths of the operator's certificate and key, or `None` if this user may not read the key. That is not an
+/// error, because trading needs no client certificate.
 fn operator_key(tls: &TlsConfig) -> Option<(String, String)> {
     std::fs::File::open(&tls.key).ok().map(|_| (tls.certificate.clone(), tls.key.clone()))
 }
 
 impl Access {
+    /// The HTTP client that sends requests with these credentials.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
+    /// The TLS settings for new connections.
     pub fn connector(&self) -> &Connector {
         &self.connector
     }
@@ -133,7 +145,10 @@ impl Access {
         self.authorization.as_deref()
     }
 
-    /// Fails if a token for this URL could be read on the network, unless the user has allowed that.
+    /// Fails if sending the token to `url` would let others read it, unless the user gave `--token-over-http`.
+    ///
+    /// A token that the user gave may travel without TLS within this machine. The token of the operator's bundle always
+    /// needs TLS.
     pub(crate) fn must_protect_token(&self, url: &str) -> Result<()> {
         // The user may not be aware of the bundle's token, so not even another program on this machine gets it.
         let is_unsafe = if self.has_bundle_token { !url.starts_with("https:") } else { is_exposed(url) };
@@ -144,12 +159,13 @@ impl Access {
         Ok(())
     }
 
-    /// Whether the token comes from the operator's bundle, so that the user may not be aware of it.
+    /// Whether the token was taken from the operator's bundle because the user gave no `--token`.
     pub fn has_bundle_token(&self) -> bool {
         self.has_bundle_token
     }
 
-    /// The same access as environment variables for a child process. Other users could see a token in its arguments.
+    /// Returns the access flags as environment variables for a child process. They are not passed as arguments, because
+    /// other users can see a command line, and so would see the token.
     pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.variables.iter().map(|(name, value)| (*name, value.as_str()))
     }

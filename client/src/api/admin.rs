@@ -26,26 +26,28 @@ use crate::{
     output::exit::{CliError, Exit, Failure},
 };
 
-/// For health and membership: short, because a paused process must not delay the report on the others.
+/// The timeout of small reads, such as health and membership. It is short, so that one paused process does not delay
+/// the report on the others.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// For inventories, digests and the Raft state, which can take a replica some time.
+/// The timeout of larger reads, such as inventories, digests and the Raft state.
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a backup or an audit: the replica reads its whole state before it answers.
+/// The timeout of a backup or an audit. A replica reads its whole state before it answers such a request.
 const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
-/// For a change of the leader, the members or a stock: longer than the server's own timeout.
+/// The timeout of a request that changes the leader, the members or a stock. It is longer than the server's own
+/// timeout, so that the user sees the server's error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long to wait until all replicas are running and up to date.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 const HEALTHY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A replica that is further behind the leader has not caught up.
+/// A replica counts as caught up if it has applied all but this many entries of the leader's log.
 const LAG_ENTRIES_MAX: u64 = 100;
 
-/// The replica with this id in the configuration.
+/// Finds the replica with this id in the configuration. An unknown id is a usage error.
 pub fn configured(config: &ClusterConfig, id: ReplicaId) -> Result<&ReplicaConfig, CliError> {
     config.replica(id).map_err(|error| CliError::new(Exit::Usage, error.to_string()))
 }
 
-/// A client for one replica.
+/// An HTTP client for the service and admin listeners of one replica.
 #[derive(Debug, Clone)]
 pub struct Replica {
     pub id: ReplicaId,
@@ -55,6 +57,7 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Creates a client for a replica of the configuration. It connects only when it sends a request.
     pub fn new(config: &ReplicaConfig, caller: &Caller) -> Self {
         Self { id: config.id, caller: caller.clone(), service: config.service.clone(), admin: config.admin.clone() }
     }
@@ -64,8 +67,8 @@ impl Replica {
         config.replicas.iter().map(|replica| Self::new(replica, caller)).collect()
     }
 
-    /// A voter that is not in the configuration, if its address is valid. Its admin address is unknown, so admin requests
-    /// fail.
+    /// Creates a client for a voter that the cluster reports but the configuration lacks. Only the voter's service
+    /// address is known, so admin requests will fail. Returns `None` if that address is invalid.
     pub fn of_voter(voter: &ServiceAddress, caller: &Caller) -> Option<Self> {
         let service: Address = voter.service.parse().ok()?;
         Some(Self { id: voter.id, caller: caller.clone(), admin: service.clone(), service })
@@ -76,12 +79,13 @@ impl Replica {
         &self.service
     }
 
-    /// `GET /health`.
+    /// Reads the replica's role and progress, with `GET /health`.
     pub async fn health(&self) -> Result<Health, Failure> {
         self.data(&self.service, "/health", LOOK_TIMEOUT).await
     }
 
-    /// Waits until the replica has applied the log up to an index.
+    /// Waits until the replica has applied the log up to `index`. Fails after a minute, or if the replica does not
+    /// answer.
     pub async fn wait_applied(&self, index: u64) -> Result<()> {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
         while self.health().await?.applied < Some(index) {
@@ -101,7 +105,7 @@ impl Replica {
         ready(&self.caller, &self.caller.url(&self.service, "")).await
     }
 
-    /// `GET /admin/raft`.
+    /// Reads the replica's Raft state, with `GET /admin/raft`.
     pub async fn raft(&self) -> Result<RaftView, Failure> {
         self.data(&self.admin, "/admin/raft", CONTENT_TIMEOUT).await
     }
@@ -118,46 +122,47 @@ impl Replica {
         successful(response).await
     }
 
-    /// `GET /admin/bootstrap`.
+    /// Asks whether the replica belongs to a cluster or still waits for `bazaar init`, with `GET /admin/bootstrap`.
     pub async fn bootstrap_state(&self) -> Result<BootstrapView, Failure> {
         self.data(&self.admin, "/admin/bootstrap", LOOK_TIMEOUT).await
     }
 
-    /// `POST /admin/bootstrap`.
+    /// Makes the replica take one step of creating a cluster, with `POST /admin/bootstrap`.
     pub async fn bootstrap_step(&self, step: &BootstrapStep) -> Result<BootstrapView, Failure> {
         self.post("/admin/bootstrap", step, CHANGE_TIMEOUT).await
     }
 
-    /// `GET /admin/members`.
+    /// Reads the members of the cluster as this replica knows them, with `GET /admin/members`.
     pub async fn members(&self) -> Result<Members, Failure> {
         self.data(&self.admin, "/admin/members", LOOK_TIMEOUT).await
     }
 
-    /// `POST /admin/members`.
+    /// Asks the replica, which must be the leader, to change the members, with `POST /admin/members`.
     pub async fn change_members(&self, change: &MemberChange) -> Result<Members, Failure> {
         self.post("/admin/members", change, CHANGE_TIMEOUT).await
     }
 
-    /// `GET /admin/digest?number=N`.
+    /// Reads the replica's hash over all orders up to `number`, with `GET /admin/digest`.
     pub async fn digest(&self, number: u64) -> Result<DigestView, Failure> {
         self.data(&self.admin, &format!("/admin/digest?number={number}"), CONTENT_TIMEOUT).await
     }
 
-    /// `GET /admin/inventory`.
+    /// Reads all stocks of the replica, with `GET /admin/inventory`.
     pub async fn inventory(&self) -> Result<Inventory, Failure> {
         self.data(&self.admin, "/admin/inventory", CONTENT_TIMEOUT).await
     }
 
-    /// `GET /admin/audit`.
+    /// Makes the replica check its stored state for consistency, with `GET /admin/audit`.
     pub async fn audit(&self) -> Result<Vec<Finding>, Failure> {
         self.data(&self.admin, "/admin/audit", WHOLE_STATE_TIMEOUT).await
     }
 
-    /// `GET /admin/log?after=&limit=`.
+    /// Reads up to `limit` log entries after the index `after`, with `GET /admin/log`.
     pub async fn log(&self, after: u64, limit: u64) -> Result<Vec<EntryView>, Failure> {
         self.data(&self.admin, &format!("/admin/log?after={after}&limit={limit}"), CONTENT_TIMEOUT).await
     }
 
+    /// Posts JSON to the admin listener, and returns the field `data` of the response.
     async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -168,14 +173,17 @@ impl Replica {
         Ok(body.data)
     }
 
+    /// Sends a `GET` to one of the replica's listeners, and returns the field `data` of the response.
     async fn data<T: DeserializeOwned>(&self, address: &Address, path: &str, timeout: Duration) -> Result<T, Failure> {
         let body: Data<T> = get_json(&self.caller, &self.caller.url(address, path), timeout).await?;
         Ok(body.data)
     }
 }
 
-/// Fails if no replica served a request and at least one denied it. Commands that try one replica after the other would
-/// otherwise report an outage, or wait for its end.
+/// Takes the responses of several replicas to one request. Fails if none succeeded and at least one denied access.
+///
+/// Without this check, a missing certificate or token would look like an outage, and a command might wait for that
+/// outage to end.
 pub fn must_be_permitted<'a, T: 'a>(
     responses: impl IntoIterator<Item = &'a Result<T, Failure>>,
 ) -> Result<(), CliError> {
@@ -186,7 +194,8 @@ pub fn must_be_permitted<'a, T: 'a>(
     }
 }
 
-/// `GET /stocks` of the catalog or the frontend at a base URL. Also returns the cluster of the versions.
+/// Reads all stocks from the catalog or the frontend at the URL `base`, with `GET /stocks`. Also returns the id of the
+/// cluster, because a stock's version has a meaning only within one cluster.
 pub async fn stocks_at(
     caller: &Caller,
     base: &str,
@@ -206,11 +215,12 @@ pub struct ChangeReceipt {
     pub stock_version: u64,
     /// How many more units are held than exist.
     pub shortfall: u64,
-    /// Whether an earlier request with the same key made this change.
+    /// Whether the request was a repetition: an earlier request with the same key has already made this change.
     pub replayed: bool,
 }
 
-/// `POST /admin/stocks` of the catalog or the frontend at a base URL. `cluster` is the one from which a required version is.
+/// Sends a change of a stock to the catalog or the frontend at the URL `base`, with `POST /admin/stocks`. If the change
+/// requires a certain version of the stock, `cluster` names the cluster from which that version was read.
 pub async fn change_stock(
     caller: &Caller,
     base: &str,
@@ -234,25 +244,26 @@ pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
     probe(caller, &format!("{base}/readyz")).await
 }
 
-/// Succeeds if a `GET` of the URL does.
+/// Sends a `GET` to the URL, and succeeds if the response has a 2xx status. The body is ignored.
 pub async fn probe(caller: &Caller, url: &str) -> Result<(), Failure> {
     let response = dns::send(caller.get(url).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 
-/// `GET /frontends` of the catalog.
+/// Reads what the catalog knows about its frontends, with `GET /frontends`.
 pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec<FrontendStatus>, Failure> {
     let body: Data<Vec<FrontendStatus>> = get_json(caller, &caller.url(catalog, "/frontends"), LOOK_TIMEOUT).await?;
     Ok(body.data)
 }
 
-/// Fails if a replica is isolated. Waiting for it to catch up would be in vain.
+/// Fails if `bazaar cluster isolate` has cut off one of the replicas. Commands check this before they wait for all
+/// replicas to catch up, because an isolated replica never would.
 pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliError> {
     let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) else { return Ok(()) };
     Err(CliError::new(Exit::Unavailable, format!("replica {id} is isolated; reconnect it with: bazaar cluster heal")))
 }
 
-/// Waits until one replica leads and all others follow it closely. Returns the leader.
+/// Waits up to a minute until one replica leads and all others have caught up with it. Returns the leader's id.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     let healths = join_all(replicas.iter().map(Replica::health)).await;
     must_be_permitted(&healths)?;
@@ -271,6 +282,8 @@ pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     }
 }
 
+/// Asks each replica once for its health. Returns the leader's id if all replicas follow that leader and have caught
+/// up. Otherwise the error says what is missing.
 async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId> {
     let mut healths = Vec::with_capacity(replicas.len());
     for replica in replicas {

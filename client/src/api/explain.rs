@@ -10,7 +10,8 @@ use crate::{
     },
 };
 
-/// The error of a command whose request to the frontend failed: it says what to do next, and has the exit code.
+/// Turns a failed request to the frontend into the error of a command. The error has a message that says what to do
+/// next, and the exit code that fits the failure.
 pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
     CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
 }
@@ -27,7 +28,7 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         }
         Failure::Untrusted(why) => untrusted(url, why),
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
-        // The message of this error is for HTTP clients.
+        // The server's message for this error gives advice to HTTP clients, which does not help on the command line.
         Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
         Failure::Api(error) if !error.lines.is_empty() => {
             format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
@@ -40,11 +41,13 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     }
 }
 
+/// The message for a failed TLS handshake with `url`.
 pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
     format!("cannot connect to {url}: {}", Failure::Untrusted(why.clone()))
 }
 
-/// The command that helps with an error. The message of the error says what clients in general can do.
+/// Suggests what a user of the command line can do about an error of the API. The server's own message cannot do that,
+/// because it is written for all kinds of clients.
 fn next_step(error: &ApiError) -> Option<&'static str> {
     match error.kind {
         ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),

@@ -1,4 +1,6 @@
-//! The frontend's HTTP interface, typed. Nothing is retried here; see [`crate::api::retry`].
+//! A typed client for the frontend's HTTP API, and the functions that send a request to any of our processes.
+//!
+//! Each request is sent once. Callers that want retries use [`crate::api::retry`].
 
 use std::{
     sync::{
@@ -38,14 +40,18 @@ use crate::{
 
 /// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
-/// A trade may take as long as the frontend's deadline, which is a setting. So the client waits while the frontend runs,
-/// and asks that after each [`READ_TIMEOUT`]. This limit is only for a connection that has died unnoticed.
+/// The longest wait for the response to a trade.
+///
+/// The frontend's deadline for trades is a setting that the client does not know. So the client waits for as long as
+/// the frontend answers liveness probes. This timeout matters only if the frontend runs but the connection has died.
 const TRADE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long to wait for a ready frontend, if there are several. A new TLS connection and a request take three round trips.
+/// The timeout of a probe that asks whether a frontend is ready or alive. It must allow for three round trips, which a
+/// new TLS connection and one request take.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An error message quotes at most this many characters of an unexpected response.
 const QUOTED_CHARS_MAX: usize = 120;
 
-/// `X-Cache`: how a lookup was answered.
+/// Whether a lookup was answered from the frontend's cache, according to the response header `X-Cache`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CacheUse {
@@ -57,7 +63,7 @@ pub enum CacheUse {
     Bypass,
 }
 
-/// The number of lookups by [`CacheUse`].
+/// Counts how many lookups were cache hits, misses and bypasses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct CacheCounts {
     pub hit: u64,
@@ -66,6 +72,7 @@ pub struct CacheCounts {
 }
 
 impl CacheCounts {
+    /// Counts one lookup. `None` stands for a response without `X-Cache`, which is not counted.
     pub fn count(&mut self, cache: Option<CacheUse>) {
         match cache {
             Some(CacheUse::Hit) => self.hit += 1,
@@ -81,7 +88,7 @@ impl CacheCounts {
 pub struct Lookup {
     pub stock: StockView,
     pub cache: Option<CacheUse>,
-    /// `X-Consistency`: whether the value may be outdated.
+    /// Whether the header `X-Consistency` says that the value may be outdated.
     pub stale: bool,
 }
 
@@ -90,22 +97,23 @@ pub struct Lookup {
 pub struct Receipt<T> {
     #[serde(flatten)]
     pub data: T,
-    /// Whether an earlier request with the same key made this change.
+    /// Whether the request was a repetition: an earlier request with the same key has already made this change.
     pub replayed: bool,
-    /// The cluster of the order numbers. `None` if the response does not name it.
+    /// The id of the cluster that answered, if the response names it. Order numbers are unique only within one cluster.
     pub cluster_id: Option<String>,
 }
 
 type Submitted<T> = Result<Receipt<T>, Failure>;
 
-/// The frontends that a client can use.
+/// The frontends that a client knows, and which of them it uses now.
 #[derive(Debug)]
 struct Choice {
-    /// At least one, without trailing slashes.
+    /// The base URLs of the frontends, without trailing slashes. There is at least one.
     urls: Vec<String>,
-    /// The index of the one that gets the requests.
+    /// The index in `urls` of the frontend that gets the requests.
     current: AtomicUsize,
-    /// Whether the next request must choose first: at the start, and after a failure.
+    /// Whether to probe the frontends before the next request. This is true at the start, and after a request has
+    /// failed.
     is_due: AtomicBool,
 }
 
@@ -114,21 +122,23 @@ struct Choice {
 pub struct Frontend {
     access: Access,
     choice: Arc<Choice>,
-    /// See [`Self::of_cluster`].
+    /// If set, requests carry this cluster id in a header. See [`Self::of_cluster`].
     cluster: Option<Arc<str>>,
 }
 
 impl Frontend {
-    /// A client without a certificate or a token.
+    /// Creates a client for the frontend at `url`, without a certificate or a token.
     pub fn new(url: &str) -> Result<Self> {
         Self::reached_by(Access::default(), url)
     }
 
+    /// Creates a client for the frontend at `url`, with the credentials in `access`.
     pub fn reached_by(access: Access, url: &str) -> Result<Self> {
         Self::any_of(access, &[url.to_owned()])
     }
 
-    /// A client for at least one frontend, all of the same cluster. Fails if a URL is invalid, or would expose the token.
+    /// Creates a client that can use any of these frontends. `urls` must not be empty, and all must belong to one
+    /// cluster. Fails if a URL is invalid, or if the token would travel to it unprotected.
     pub(crate) fn any_of(access: Access, urls: &[String]) -> Result<Self> {
         for url in urls {
             if !is_http(url) {
@@ -144,7 +154,8 @@ impl Frontend {
         Ok(Self { access, choice: Arc::new(choice), cluster: None })
     }
 
-    /// A client whose order reads and returns fail if another cluster than this one answers.
+    /// Returns a copy of this client that names `cluster` in its requests. If another cluster answers, for example
+    /// after a restore, order reads and returns fail, because the same number may mean another order there.
     #[must_use]
     pub fn of_cluster(&self, cluster: Option<Arc<str>>) -> Self {
         Self { cluster, ..self.clone() }
@@ -160,8 +171,11 @@ impl Frontend {
         &self.choice.urls
     }
 
-    /// Returns the URL for the next request. At the start and after a failure, this is the first frontend that says it is
-    /// ready. If none is, one that responds can at least explain why.
+    /// Returns the URL of the frontend that should get the next request.
+    ///
+    /// If the client knows several frontends, it probes all of them at the start and after a failure, and takes the
+    /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
+    /// explanation.
     pub async fn choose(&self) -> &str {
         let Choice { urls, current, is_due } = &*self.choice;
         let was_due = is_due.swap(false, Ordering::Relaxed);
@@ -183,13 +197,15 @@ impl Frontend {
         self.url()
     }
 
-    /// Makes the next request choose again, if another frontend might not fail in this way.
+    /// Records that a request has failed. If the failure may be temporary, such as a timeout, the client probes all its
+    /// frontends again before the next request.
     pub fn note_failure(&self, failure: &Failure) {
         if is_retryable(failure) {
             self.choice.is_due.store(true, Ordering::Relaxed);
         }
     }
 
+    /// Sends a request to a frontend, adding the expected cluster id if there is one, and records a failure.
     async fn send(&self, mut request: RequestBuilder) -> Result<BufferedResponse, Failure> {
         if let Some(cluster) = &self.cluster {
             request = request.header(headers::CLUSTER_ID, &**cluster);
@@ -202,26 +218,27 @@ impl Frontend {
         self.access.caller()
     }
 
+    /// The credentials of this client.
     pub fn access(&self) -> &Access {
         &self.access
     }
 
-    /// `GET /stocks?after=&limit=&prefix=`.
+    /// Reads one page of stocks, with `GET /stocks?after=&limit=&prefix=`.
     pub async fn stock_page(&self, page: &StockPage) -> Result<StockList, Failure> {
         self.get(&page.path()).await
     }
 
-    /// `GET /stocks`.
+    /// Reads all stocks, with `GET /stocks`.
     pub async fn stocks(&self) -> Result<Vec<StockView>, Failure> {
         self.get::<Data<Vec<StockView>>>("/stocks").await.map(|body| body.data)
     }
 
-    /// `GET /stocks/{name}`.
+    /// Looks up the current values of a stock, with `GET /stocks/{name}`.
     pub async fn lookup(&self, name: StockName) -> Result<Lookup, Failure> {
         self.lookup_at(format!("{}/stocks/{}", self.choose().await, url_encoded(name.as_str()))).await
     }
 
-    /// `GET /stocks/{name}?consistency=stale`.
+    /// Looks up a stock and accepts outdated values, with `GET /stocks/{name}?consistency=stale`.
     pub async fn lookup_stale(&self, name: StockName) -> Result<Lookup, Failure> {
         self.lookup_at(format!("{}/stocks/{}?consistency=stale", self.choose().await, url_encoded(name.as_str()))).await
     }
@@ -238,22 +255,23 @@ impl Frontend {
         Ok(Lookup { stock: response.json::<Data<StockView>>()?.data, cache, stale })
     }
 
-    /// `POST /orders`.
+    /// Buys or sells, with `POST /orders`.
     pub async fn trade(&self, key: &IdempotencyKey, trade: &TradeBody) -> Submitted<OrderView> {
         self.submit("/orders", key, trade).await
     }
 
-    /// `POST /orders/{number}/returns`.
+    /// Returns all or part of an earlier buy, with `POST /orders/{number}/returns`.
     pub async fn return_order(&self, key: &IdempotencyKey, number: u64, body: &ReturnBody) -> Submitted<OrderView> {
         self.submit(&format!("/orders/{number}/returns"), key, body).await
     }
 
-    /// `POST /baskets`.
+    /// Trades or holds several stocks at once, with `POST /baskets`.
     pub async fn new_basket(&self, key: &IdempotencyKey, basket: &BasketBody) -> Submitted<BasketView> {
         self.submit("/baskets", key, basket).await
     }
 
-    /// `POST /baskets/{id}/{action}`, where the action is `confirm`, `cancel`, `change` or `returns`.
+    /// Acts on an existing basket, with `POST /baskets/{id}/{action}`. The action is `confirm`, `cancel`, `change` or
+    /// `returns`.
     pub async fn on_basket<T: DeserializeOwned>(
         &self,
         key: &IdempotencyKey,
@@ -264,6 +282,7 @@ impl Frontend {
         self.submit(&format!("/baskets/{id}/{action}"), key, body).await
     }
 
+    /// Posts a write with its idempotency key. Waits for the response for as long as the frontend shows signs of life.
     async fn submit<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -281,6 +300,7 @@ impl Frontend {
         Ok(Receipt { data, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
     }
 
+    /// Probes the frontend at `url` about every ten seconds, and returns shortly after a probe has failed.
     async fn until_silent(&self, url: &str) {
         loop {
             tokio::time::sleep(READ_TIMEOUT - CHOICE_TIMEOUT).await;
@@ -292,12 +312,13 @@ impl Frontend {
         }
     }
 
-    /// `GET /baskets/{id}`.
+    /// Reads a basket, with `GET /baskets/{id}`.
     pub async fn basket(&self, id: u64) -> Result<BasketView, Failure> {
         self.get::<Data<BasketView>>(&format!("/baskets/{id}")).await.map(|body| body.data)
     }
 
-    /// `GET /baskets`: the open holds. The page can be short although more follow.
+    /// Reads one page of the open holds, with `GET /baskets`. A page can have fewer than `limit` holds although more
+    /// follow, so callers must look at its `next_after`.
     pub async fn holds(
         &self,
         account: Option<&AccountId>,
@@ -309,7 +330,7 @@ impl Frontend {
         self.get(&format!("/baskets?after={after}&limit={limit}{filter}")).await
     }
 
-    /// All pages of `GET /accounts/{id}`.
+    /// Reads all positions of an account, by fetching every page of `GET /accounts/{id}`.
     pub async fn account(&self, id: &AccountId) -> Result<AccountView, Failure> {
         let path = format!("/accounts/{}?limit={PAGE_ORDERS_MAX}", url_encoded(id.as_str()));
         let AccountPage { mut data, mut next_after } = self.get(&path).await?;
@@ -321,7 +342,8 @@ impl Frontend {
         Ok(data)
     }
 
-    /// Whether this client sees the orders of all accounts. An anonymous reader and a bound token do not.
+    /// Whether this client may read the orders of all accounts. A reader without a token may not, and neither may a
+    /// token that is bound to one account.
     pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
         let token = self.get::<Data<Value>>("/token").await?.data;
         let is_anonymous = token["name"].is_null() && token["scopes"] == json!(["read"]);
@@ -334,7 +356,8 @@ impl Frontend {
         Ok(token["scopes"].as_array().is_some_and(|scopes| scopes.contains(&json!("manage"))))
     }
 
-    /// Fails if the token does not permit trades. The frontend checks that before it rejects the empty request.
+    /// Fails if the token does not permit trades. To find that out without trading, this posts an empty order: the
+    /// frontend checks the permission before it looks at the body.
     pub async fn must_permit_trades(&self) -> Result<()> {
         // Tokens need TLS.
         if !self.access.connector().is_on() {
@@ -347,17 +370,18 @@ impl Frontend {
         }
     }
 
-    /// `GET /orders/{number}`.
+    /// Reads an order, with `GET /orders/{number}`.
     pub async fn order(&self, number: u64) -> Result<OrderView, Failure> {
         self.get::<Data<OrderView>>(&format!("/orders/{number}")).await.map(|body| body.data)
     }
 
-    /// `GET /orders?after=&limit=`.
+    /// Reads one page of the orders that follow the number `after`, with `GET /orders`.
     pub async fn orders(&self, after: u64, limit: usize) -> Result<OrderPage, Failure> {
         self.get(&format!("/orders?after={after}&limit={limit}")).await
     }
 
-    /// The first `limit` matching orders after a number, or without a number the newest ones. Sorted by number.
+    /// Finds up to `limit` orders, optionally only those of one stock or account, and returns them sorted by number.
+    /// With `after`, these are the first orders after that number. Without it, they are the newest.
     pub async fn find_orders(
         &self,
         stock: Option<StockName>,
@@ -390,26 +414,28 @@ impl Frontend {
         Ok(self.find_orders(None, None, None, 1).await?.first().map_or(0, |order| order.number))
     }
 
-    /// `GET /orders/by-key/{key}`.
+    /// Reads the outcome of the request that had this idempotency key, with `GET /orders/by-key/{key}`.
     pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyOutcome, Failure> {
-        // URLs drop these segments. In quotes, they are the same keys.
+        // URL parsers remove the path segments `.` and `..`. The frontend also accepts a key in quotes.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
         self.get::<Data<KeyOutcome>>(&format!("/orders/by-key/{}", url_encoded(&key))).await.map(|body| body.data)
     }
 
-    /// The id of the cluster, if it has a leader. Order numbers and versions are only comparable within one cluster.
+    /// Asks the frontend for the id of its cluster. Returns `None` if the request fails or the cluster has no leader.
     pub async fn cluster_id(&self) -> Option<String> {
         self.get::<Data<LeaderView>>("/leader").await.ok()?.data.cluster_id
     }
 
-    /// `GET /events`. The page can be short although more follow.
+    /// Reads one page of events, with `GET /events`. A page can have fewer events than were requested although more
+    /// follow, so callers must look at its `next_after`.
     pub async fn events(&self, wanted: &FindEvents) -> Result<EventPage, Failure> {
         let FindEvents { name, account, after, since, limit } = wanted;
         let filter = parameter("&name", *name) + &parameter("&account", account.named()) + &parameter("&since", *since);
         self.get(&format!("/events?after={after}&limit={limit}{filter}")).await
     }
 
-    /// `GET /{items}/stream`: the `orders` or `events` after `cursor`, or without one only new ones. The body does not end.
+    /// Opens a stream of server-sent events, with `GET /{items}/stream`, where `items` is `orders` or `events`. The
+    /// stream begins after `cursor`. Without a cursor, it has only new items. The caller reads the endless body.
     pub async fn stream(
         &self,
         items: &str,
@@ -432,7 +458,7 @@ impl Frontend {
     }
 }
 
-/// `start=value` for the query of a URL, or nothing without a value.
+/// Formats an optional query parameter: `parameter("&limit", Some(5))` is `&limit=5`, and `None` gives an empty string.
 fn parameter(start: &str, value: Option<impl ToString>) -> String {
     value.map_or_else(String::new, |value| format!("{start}={}", url_encoded(&value.to_string())))
 }
@@ -478,8 +504,10 @@ impl BufferedResponse {
     }
 }
 
-/// The request's timeout applies to the head of the response and to each part of its body, so that a long list can cross
-/// a narrow link.
+/// Sends a request and reads the whole response. A status other than 2xx is an error.
+///
+/// The request's timeout starts again for each chunk of the body. So a long response can cross a slow network, as long
+/// as bytes keep arriving.
 pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
     let (client, request) = request.build_split();
     let mut request = request?;
@@ -507,6 +535,7 @@ pub async fn successful(response: Response) -> Result<Response, Failure> {
     }
 }
 
+/// The beginning of a response body, as text for an error message.
 fn quoted(body: &[u8]) -> String {
     String::from_utf8_lossy(body).trim().chars().take(QUOTED_CHARS_MAX).collect()
 }

@@ -1,4 +1,7 @@
-//! `operator.toml`: the part of the operator's bundle that no server may have or needs.
+//! Reads `operator.toml`, the settings that only the operator has.
+//!
+//! `bazaar setup` writes a folder of files, called a bundle, for each host and one for the operator. Only the
+//! operator's bundle has this file, because it contains a secret token.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -10,22 +13,25 @@ use serde::Deserialize;
 /// The name of the file, in the folder of `cluster.toml`.
 pub const OPERATOR_FILE: &str = "operator.toml";
 
-/// Written by `bazaar setup`. In such a cluster, the host of every replica also runs a frontend.
+/// The content of `operator.toml`. If that file exists, `bazaar setup` has made the cluster, and so commands can assume
+/// that the host of every replica also runs a frontend.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OperatorConfig {
-    /// Used without `--token`.
+    /// The token that commands use if the user gives no `--token`.
     pub token: Option<String>,
-    /// Addresses and networks that reach the internal ports, besides the hosts. Without any, there is no firewall.
+    /// The addresses and networks, besides the cluster's own hosts, that the firewall lets through to the internal
+    /// ports. If the list is empty, no firewall is installed.
     #[serde(default)]
     pub allow: Vec<String>,
-    /// For hosts in `cluster.toml`, the name or address under which clients and operators reach them.
+    /// Maps a host as `cluster.toml` names it to the name or address under which clients and operators reach that host.
     #[serde(default)]
     pub public: BTreeMap<String, String>,
 }
 
 impl OperatorConfig {
-    /// Reads the file beside a `cluster.toml`. Returns `None` if it does not exist, and fails if it is invalid.
+    /// Reads the `operator.toml` that is in the same folder as `config`. Returns `None` if there is none, and fails if
+    /// it is invalid.
     pub fn beside(config: &Path) -> Result<Option<Self>> {
         let path = config.with_file_name(OPERATOR_FILE);
         if !path.exists() {

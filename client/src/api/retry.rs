@@ -7,15 +7,15 @@ use std::{
 
 use crate::output::exit::Failure;
 
-/// Longest wait before the next attempt: a failover takes less than this.
+/// The longest wait between two attempts. A failover takes less time than this.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Wait before the second attempt, unless the server asks for another one. Doubles with every attempt.
+/// The wait before the second attempt, unless the server asks for a different one. It doubles with every attempt.
 const WAIT_FIRST: Duration = Duration::from_millis(25);
-/// Attempts after which the wait no longer grows.
+/// The wait doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// How long to wait before the next attempt, or `None` to give up. `attempt` counts from 1, `elapsed` is the time since the
-/// first one was sent.
+/// Decides how long to wait after a failed attempt. Returns `None` if a retry cannot help, or would begin after the
+/// time `budget` is used up. `attempt` counts from 1, and `elapsed` is the time since the first attempt began.
 fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Duration) -> Option<Duration> {
     if !is_retryable(failure) {
         return None;
@@ -36,6 +36,7 @@ pub fn is_retryable(failure: &Failure) -> bool {
     }
 }
 
+/// The result of a request that may have been retried, and what it took to get it.
 #[derive(Debug)]
 pub struct Attempted<T> {
     /// The result of the last attempt.
@@ -46,7 +47,7 @@ pub struct Attempted<T> {
     pub elapsed: Duration,
 }
 
-/// Sends a request until it succeeds, fails for good, or has used up its time budget.
+/// Calls `send` until the request succeeds, fails in a way that a retry cannot fix, or has used up the time `budget`.
 pub async fn retrying<T, Fut>(budget: Duration, mut send: impl FnMut() -> Fut) -> Attempted<T>
 where
     Fut: Future<Output = Result<T, Failure>>,

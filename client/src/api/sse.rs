@@ -2,17 +2,20 @@
 
 use anyhow::{Result, bail};
 
-/// Longest accepted line. The largest event, which replaces all lines of the largest hold, takes about half of it.
+/// The longest line that the parser accepts. Our largest event, a change of all lines of the largest hold, is about
+/// half as long.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 
+/// One server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SseMessage {
-    /// Empty if the event has no type.
+    /// The field `event` of the message, or an empty string if it has none.
     pub kind: String,
     pub data: String,
     pub id: Option<String>,
 }
 
+/// Assembles events from the chunks of a stream. A chunk may end anywhere, even within a line.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     line: Vec<u8>,
@@ -43,7 +46,7 @@ impl Parser {
         Ok(events)
     }
 
-    /// Handles a complete line. An empty one ends the event.
+    /// Handles the line that has just been completed. An empty line ends an event, which is then returned.
     fn end_line(&mut self) -> Option<SseMessage> {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         if line.is_empty() {

@@ -1,4 +1,4 @@
-//! The command line: environment variables for all flags, and errors.
+//! Extends clap: every flag gets an environment variable, and usage errors can be printed as JSON.
 
 use bazaar_server::process::output;
 use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
@@ -14,6 +14,8 @@ pub(crate) fn parse<A: FromArgMatches>(tree: Command) -> A {
     A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error))
 }
 
+/// Prints the help or the usage error that clap has produced, and exits. An error is printed as JSON if the user asked
+/// for JSON output.
 fn exit_with(error: &Error) -> ! {
     // The standard library's message for text that is not a number.
     let message = error.to_string().replace("invalid digit found in string", "give a whole number");
@@ -28,7 +30,8 @@ fn exit_with(error: &Error) -> ! {
     std::process::exit(Exit::Usage.code().into())
 }
 
-/// Whether `--output`, or else its environment variable, selects JSON. For invalid command lines, which clap does not parse.
+/// Whether the user asked for JSON output, with `--output` among the `words` of the command line or with the
+/// environment `variable`. This searches the words by hand, because it is needed when clap has rejected them.
 fn wants_json(words: &[String], variable: Option<&str>) -> bool {
     let flag = words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix("--output")? {
         "" => words.get(at + 1).map(String::as_str),
@@ -37,7 +40,8 @@ fn wants_json(words: &[String], variable: Option<&str>) -> bool {
     flag.or(variable) == Some("json")
 }
 
-/// Adds an environment variable to every flag of the command at this path, and of its subcommands.
+/// Gives every flag of `command` and of its subcommands an environment variable. `path` is the list of subcommand names
+/// that leads to `command`, such as `["cluster", "start"]`.
 pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
     let command = command.mut_args(|arg| if arg.is_positional() { arg } else { with_variable(arg, path) });
     command.mut_subcommands(|subcommand| {
@@ -46,6 +50,7 @@ pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
     })
 }
 
+/// Gives one flag its environment variable, unless it has one. The help never shows the value, which may be a token.
 fn with_variable(arg: Arg, path: &[String]) -> Arg {
     // clap needs names that live for ever. The tree is built once or twice per process, so this leaks little.
     let name: &'static str = variable(path, &arg).leak();
@@ -54,7 +59,8 @@ fn with_variable(arg: Arg, path: &[String]) -> Arg {
     if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
 }
 
-/// The environment variable of a flag of the command at this path.
+/// Names the environment variable of a flag. For example, `--frontends` of `bazaar cluster start` has
+/// `BAZAAR_CLUSTER_START_FRONTENDS`.
 fn variable(path: &[String], arg: &Arg) -> String {
     let flag = arg.get_long().unwrap_or(arg.get_id().as_str());
     let words: Vec<&str> = std::iter::once("bazaar").chain(path.iter().map(String::as_str)).chain([flag]).collect();

@@ -66,6 +66,7 @@ impl Report for Written {
     }
 }
 
+/// Runs `bazaar completions`: prints the completion script for a shell.
 pub fn completions(context: &Context, args: &CompletionsArgs, mut tree: Command) -> Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut tree, "bazaar", &mut script);
@@ -73,6 +74,7 @@ pub fn completions(context: &Context, args: &CompletionsArgs, mut tree: Command)
     Ok(())
 }
 
+/// Runs `bazaar man`: prints the main manual page, or with `--dir` writes the pages of all commands.
 pub fn man(context: &Context, args: &ManArgs, tree: Command) -> Result<()> {
     let tree = built(tree);
     let Some(dir) = &args.dir else {
@@ -85,14 +87,14 @@ pub fn man(context: &Context, args: &ManArgs, tree: Command) -> Result<()> {
     Ok(())
 }
 
-/// The command tree with the full names and inherited flags that clap adds.
+/// Makes clap complete the command tree, so that each subcommand has its full name and the global flags.
 pub(crate) fn built(tree: Command) -> Command {
     let mut tree = tree.disable_help_subcommand(true);
     tree.build();
     tree
 }
 
-/// The file name, such as `bazaar-members-add.1`, and the text of a command's page.
+/// Renders the manual page of a command. Returns its file name, such as `bazaar-members-add.1`, and its text.
 fn page(command: &Command) -> Result<(String, String)> {
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     let mut text = Vec::new();

@@ -1,4 +1,13 @@
-//! The command tree, and the dispatch to each command.
+//! Defines the command line of `bazaar`, and calls the command that the user chose.
+//!
+//! [`main`] is the place to begin reading. It parses the arguments, builds the [`Context`], calls `dispatch`, and turns
+//! an error into a message and an exit code.
+//!
+//! The help, the environment variables, the completion scripts and the manual pages all come from one [`tree`] of
+//! commands, so they cannot disagree. For example, the flag `--wait-s` of `bazaar init` is declared once, as a field.
+//! It then has the variable `BAZAAR_INIT_WAIT_S`, and its doc comment appears in `--help` and in `bazaar-init.1`.
+//!
+//! A new command needs a variant of [`Command`], a place in `GROUPS`, and a line in `dispatch`.
 
 mod arguments;
 pub mod manual;
@@ -28,7 +37,7 @@ use crate::{
     },
 };
 
-/// Worker threads of most commands.
+/// The number of threads in the async runtime of most commands.
 const WORKER_THREADS: usize = 2;
 
 /// The headings in `bazaar --help`, each with the names of its commands.
@@ -144,10 +153,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command connects to a running process. Only then the TLS files must exist.
+    /// Whether the command connects to a running process. The other commands also work if the TLS files do not exist.
     fn needs_connection(&self) -> bool {
         match self {
-            // It connects later, if at all, because it may have its own certificates.
+            // `bazaar cluster` sets up its connections later, because a local cluster may have its own certificates.
             Self::Cluster(_) => false,
             Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
             Self::Setup(_) | Self::Completions(_) | Self::Man(_) => false,
@@ -155,7 +164,7 @@ impl Command {
         }
     }
 
-    /// The data directory of a local cluster, if the command has named one.
+    /// The value of `--data`, if this command controls a local cluster and the user gave that flag.
     fn data(&self) -> Option<&Path> {
         match self {
             Self::Cluster(args) => args.cluster.data.as_deref(),
@@ -165,7 +174,8 @@ impl Command {
         }
     }
 
-    /// Whether the command can make orders without reading the configuration.
+    /// Whether the command can create orders while it knows only a frontend's URL. Such a command must not guess that
+    /// URL.
     fn trades(&self) -> bool {
         matches!(
             self,
@@ -182,6 +192,7 @@ impl Command {
 }
 
 impl Cli {
+    /// Creates the async runtime that suits the command.
     pub fn runtime(&self) -> io::Result<Runtime> {
         if matches!(self.command, Command::Bench(_) | Command::Workload(_) | Command::Sweep(_)) {
             // `bench` has its own threads. The other two would measure how long their threads take to wake each other.
@@ -226,6 +237,8 @@ pub fn main() -> ExitCode {
     errors.first().map_or(Exit::Success, Exit::of).into()
 }
 
+/// Builds the context and runs the command. If the command fails and lacks the credentials of a local cluster that was
+/// started with `--secure`, this also prints how to load them.
 async fn run(cli: Cli) -> Result<()> {
     let context = Context::new(cli.global, cli.command.data(), cli.command.needs_connection())?;
     if cli.command.trades() {

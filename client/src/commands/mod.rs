@@ -1,4 +1,14 @@
-//! One module for each command. It collects data, evaluates it with pure functions, and prints a report.
+//! The commands of `bazaar`, in the three groups that `bazaar --help` shows.
+//!
+//! - [`trading`] has what the users of a shop need: stocks, trades, baskets and orders.
+//! - [`operations`] sets up, inspects and repairs a cluster.
+//! - [`experiments`] puts a cluster under load or faults. It may use the other two groups, but they do not use it.
+//!
+//! Most commands have the same parts. A struct of arguments is parsed by clap. A function `run` sends the requests and
+//! evaluates the responses. A report holds the result, and is printed as text or as JSON. If something is wrong, `run`
+//! returns an error, which decides the exit code.
+//!
+//! [`trading::account`] is the shortest example: it sends one request, and prints the response.
 
 pub mod experiments;
 pub mod operations;

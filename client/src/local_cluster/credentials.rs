@@ -9,22 +9,24 @@ use crate::{api::access::AccessArgs, output::advice::path_word};
 
 /// The file with the token itself.
 pub(crate) const TOKEN_FILE: &str = "client.token";
-/// The file with its hash, for the servers.
+/// The file with the hash of the token, which the servers read.
 pub(crate) const TOKENS_FILE: &str = "tokens.toml";
-/// The shell script that sets the variables for `bazaar`.
+/// The shell script that sets the environment variables through which `bazaar` finds these credentials.
 pub(crate) const VARIABLES_FILE: &str = "env";
 
+/// The folder with the certificates and the token of a secure local cluster.
 #[derive(Debug)]
 pub(crate) struct Credentials(PathBuf);
 
 impl Credentials {
-    /// Returns `None` if the cluster was never started with `--secure`.
+    /// Finds the credentials in a cluster's data directory. Returns `None` if the cluster was never started with
+    /// `--secure`.
     pub(crate) fn of(folder: &Folder) -> Option<Self> {
         let path = folder.credentials();
         if path.exists() { Some(Self(path)) } else { None }
     }
 
-    /// The shell command that makes them known to `bazaar`.
+    /// The shell command that loads these credentials into the environment, where `bazaar` finds them.
     pub(crate) fn load_command(&self) -> String {
         format!(". {}", path_word(&self.0.join(VARIABLES_FILE)))
     }
@@ -33,7 +35,8 @@ impl Credentials {
         self.0.join(name).to_string_lossy().into_owned()
     }
 
-    /// The arguments of every server.
+    /// The flags that make a server use these credentials. They are the same for all servers, because each replaces
+    /// `{process}` with its own name.
     pub(super) fn server_arguments(&self) -> impl Iterator<Item = OsString> {
         let files = [
             ("--tls-authority", "authority.pem"),
@@ -44,7 +47,7 @@ impl Credentials {
         files.into_iter().flat_map(|(flag, file)| [flag.into(), self.file(file).into()])
     }
 
-    /// What the operator connects with.
+    /// The operator's certificate and the token, as if the user had given them as flags.
     pub(crate) fn access(&self) -> Result<AccessArgs> {
         let file = self.file(TOKEN_FILE);
         let token = fs::read_to_string(&file).with_context(|| format!("cannot read the token in {file}"))?;

@@ -15,6 +15,8 @@ use crate::{
 #[error("cannot restore replica {0}")]
 struct NotRestored(ReplicaId);
 
+/// Injects faults into the replicas of a local cluster, and remembers how to undo each. An experiment runs inside
+/// [`Self::protect`], so that it leaves no replica stopped, even after an error or Ctrl-C.
 #[derive(Debug)]
 pub struct FaultGuard {
     cluster: LocalCluster,
@@ -31,7 +33,7 @@ impl FaultGuard {
         &self.cluster
     }
 
-    /// Kills, stops, pauses or isolates a replica. Returns the output of the command.
+    /// Kills, stops, pauses or isolates a replica, and remembers how to undo that. Returns a message for the user.
     pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<String> {
         let remedy = match fault {
             Verb::Pause => Verb::Resume,
@@ -43,7 +45,7 @@ impl FaultGuard {
         self.cluster.act(fault, Name::Replica(replica)).await
     }
 
-    /// Ends the fault of a replica, if it has one. Returns the output of the command.
+    /// Undoes the fault of a replica. Returns a message for the user, which is empty if the replica had no fault.
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
         let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };
@@ -58,12 +60,14 @@ impl FaultGuard {
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
-            // The work has failed for the same reason.
+            // The work has itself failed to restore a replica, so its error would only repeat the new one.
             (Err(first), Err(error)) if first.is::<NotRestored>() => Err(error),
             (Err(first), Err(error)) => bail!("{first:#}; {error:#}"),
         }
     }
 
+    /// Undoes all remaining faults. It tries every replica even if one fails, and the error says how to restore those
+    /// by hand.
     async fn restore_all(&self) -> Result<()> {
         let faults = self.faults.lock().clone();
         let mut failures = Vec::new();

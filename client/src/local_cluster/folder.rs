@@ -26,13 +26,13 @@ use crate::{
 /// How long to wait for another command that holds the lock. Longer than a process may take to stop.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// The token of a dashboard that may kill and restart processes. The frontends read it.
+/// The file with the secret that lets the dashboard kill and restart processes. The frontends read it.
 const TOKEN_FILE: &str = "playground-token";
-/// The number of frontends at the last start.
+/// The file that records the number of frontends at the last start.
 const FRONTENDS_FILE: &str = "frontends";
 /// The file in which a replica says that its data is damaged.
 const DAMAGE_NOTE: &str = "DAMAGED";
-/// The certificates and the token of `--secure`.
+/// The folder with the certificates and the token that `--secure` creates.
 const CREDENTIALS_FOLDER: &str = "cluster-credentials";
 
 /// The data directory of a local cluster.
@@ -43,7 +43,8 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// The directory need not exist: its processes can outlive it.
+    /// Refers to the data directory at `path`. It need not exist, because processes may still run after their directory
+    /// was deleted.
     pub(crate) fn at(path: &Path) -> Self {
         Self { path: resolved(path) }
     }
@@ -57,7 +58,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether `start` has used this directory.
+    /// Whether `bazaar cluster start` has ever used this directory.
     pub(crate) fn exists(&self) -> Result<bool> {
         match fs::metadata(self.path.join("run/lock")) {
             Ok(_) => Ok(true),
@@ -66,8 +67,11 @@ impl Folder {
         }
     }
 
-    /// The data directories that replicas and the catalog have written to. A name alone is no proof: after `--data .` in a
-    /// checkout, the folder `catalog` has source code.
+    /// Lists the subdirectories in which replicas and the catalog have stored data, including those of replaced
+    /// replicas.
+    ///
+    /// A directory counts only if it has a file that our servers write. Its name is no proof: after `--data .` in a
+    /// checkout, the directory `catalog` has source code.
     pub(crate) fn data_directories(&self) -> Result<Vec<PathBuf>> {
         let mut folders = Vec::new();
         for (path, _, extension) in named_after_processes(&self.path)? {
@@ -80,8 +84,10 @@ impl Folder {
         Ok(folders)
     }
 
-    /// A replica that notices `rm -r` at work writes a note about the damage, which `rm` then misses. This removes such
-    /// notes from directories that have nothing else.
+    /// Deletes the file `DAMAGED` from each data directory that contains nothing else.
+    ///
+    /// If a user deletes the data of a running cluster with `rm -r`, a replica may notice and write that file after
+    /// `rm` has passed. The file would then make a new replica look damaged.
     pub(crate) fn remove_stray_notes(&self) -> Result<()> {
         for folder in self.data_directories()? {
             if fs::read_dir(&folder).is_ok_and(|entries| entries.count() == 1) {
@@ -91,8 +97,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Deletes all that the cluster has stored. Other files stay, such as a user's backups. The caller must hold the lock,
-    /// and no process may run. Returns the number of deleted files and folders.
+    /// Deletes everything that the cluster has stored, and returns the number of deleted files and folders. Other files
+    /// stay, such as a user's backups. The caller must hold the lock, and must have stopped all processes.
     pub(crate) fn clear(&self) -> Result<usize> {
         let mut folders = self.data_directories()?;
         for path in &folders {
@@ -113,7 +119,8 @@ impl Folder {
             files.extend(found.filter(|(_, _, extension)| extension == wanted).map(|(path, ..)| path));
         }
         files.retain(|file| file.is_file());
-        // The data first. While the other files exist, `start` does not put new replicas beside what is left of the old.
+        // Delete the data first. If this is interrupted, the remaining files keep `start` from creating a new cluster
+        // beside the rest of the old one.
         for folder in &folders {
             delete_directory(folder).with_context(|| format!("cannot delete {}", folder.display()))?;
         }
@@ -139,8 +146,8 @@ impl Folder {
         Ok(matches!(self.lock_file()?.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
-    /// Keeps other commands from changing the cluster until the returned file is dropped. Child processes do not inherit
-    /// it.
+    /// Takes the lock that keeps other commands from changing the cluster, waiting up to a minute for it. Dropping the
+    /// returned file releases the lock. Child processes do not inherit it.
     pub(crate) async fn lock(&self) -> Result<File> {
         let file = self.lock_file()?;
         let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -164,11 +171,12 @@ impl Folder {
         }
     }
 
-    /// For scripts, and to find a process without a search.
+    /// The file with the pid of a process. Scripts read it, and it saves us a search through all processes.
     fn pid_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.pid"))
     }
 
+    /// The file that receives the standard output and standard error of a process.
     pub(crate) fn log_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("log/{name}.log"))
     }
@@ -183,15 +191,16 @@ impl Folder {
         fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
     }
 
-    /// Whether a process was started in this directory, which may have been deleted or moved here since. A copy of the
-    /// directory does not own the processes of the original.
+    /// Whether a running process belongs to this directory. It does if it was started with this path, even if the
+    /// directory has been deleted since, or if its directory was moved here. A copy of a directory does not own the
+    /// processes of the original.
     fn owns(&self, process: &Running) -> bool {
         let Running { pid, label } = process;
         let is_same_directory = || fs::metadata(&self.path).is_ok_and(|own| own.ino() == label.data_inode);
         label.data == self.path || (is_same_directory() && self.last_pid(label.name) == Some(*pid))
     }
 
-    /// The process of this name, if it runs.
+    /// Finds the process of this name, which may be paused. Returns `None` if there is none.
     pub(crate) fn running(&self, name: Name) -> Result<Option<Running>> {
         if let Some(pid) = self.last_pid(name)
             && let Some(process) = Running::find(pid)?
@@ -203,12 +212,13 @@ impl Folder {
         Ok(self.all_running()?.remove(&name))
     }
 
-    /// All processes that run, also those that are no longer in the configuration.
+    /// Finds all processes of this cluster, including paused ones and those that the configuration no longer lists.
     pub(crate) fn all_running(&self) -> Result<BTreeMap<Name, Running>> {
         let own = Running::all()?.into_iter().filter(|process| self.owns(process));
         Ok(own.map(|process| (process.label.name, process)).collect())
     }
 
+    /// Records that a process has started: writes its pid file, and notes which configuration file it uses.
     pub(crate) fn note_started(&self, name: Name, pid: u32, config: &Path) -> Result<()> {
         self.forget_leader(name);
         self.write(&self.pid_file(name), &format!("{pid}\n"))?;
@@ -239,17 +249,22 @@ impl Folder {
         self.path.join(format!("run/{name}.leader"))
     }
 
-    /// Notes that the user kills, stops or pauses this replica under the name `leader`. That must also work on a full
-    /// disk, so errors are ignored: without the note, `restart leader` asks for the number of the replica.
+    /// Records that this replica was the leader when the user killed, stopped or paused it, so that `restart leader`
+    /// and `resume leader` can find it later.
+    ///
+    /// Errors are ignored, because killing a process must also work on a full disk. Without the record, those commands
+    /// ask for the replica's number.
     pub(crate) fn note_leader(&self, name: Name) {
         let _ = File::create(self.leader_file(name));
     }
 
-    /// When [`Self::note_leader`] was called, unless the replica has returned since.
+    /// The time at which the user took this replica down under the name `leader`. Returns `None` if that has not
+    /// happened, or if the replica has since been restarted or resumed.
     pub(crate) fn left_as_leader(&self, name: Name) -> Option<SystemTime> {
         fs::metadata(self.leader_file(name)).and_then(|file| file.modified()).ok()
     }
 
+    /// Removes the record of [`Self::note_leader`], because the replica runs again.
     pub(crate) fn forget_leader(&self, name: Name) {
         let _ = fs::remove_file(self.leader_file(name));
     }
@@ -280,7 +295,7 @@ impl Folder {
         if self.is_bootstrapped() { Ok(()) } else { self.write(&self.path.join(BOOTSTRAPPED_FILE), "") }
     }
 
-    /// Chooses the id of a new cluster.
+    /// Chooses a random id for a new cluster and stores it. Does nothing if the cluster has one already.
     pub(crate) fn choose_cluster_id(&self) -> Result<()> {
         let file = self.path.join(CLUSTER_ID_FILE);
         if self.is_bootstrapped() || file.exists() {
@@ -294,7 +309,8 @@ impl Folder {
         fs::read_to_string(self.path.join(TOKEN_FILE)).ok()
     }
 
-    /// Creates that secret, unless it exists. It stays the same, so that the address of the dashboard does.
+    /// Creates the secret that unlocks the buttons of the dashboard, unless it exists. The secret is part of the
+    /// dashboard's URL, which should stay the same across restarts.
     pub(crate) fn choose_token(&self) -> Result<()> {
         if self.token().is_some() {
             return Ok(());
@@ -303,7 +319,7 @@ impl Folder {
         self.write(&self.path.join(TOKEN_FILE), &token.concat())
     }
 
-    /// The arguments of a process that depend on this directory.
+    /// The command-line arguments of a process that depend on this directory, such as `--data`.
     pub(crate) fn arguments(&self, name: Name) -> Result<Vec<OsString>> {
         if let Name::Frontend(_) = name {
             if self.token().is_none() {
@@ -332,11 +348,14 @@ impl Folder {
     }
 }
 
+/// The error for a file of the cluster that cannot be read or written. The usual cause is that another user has started
+/// the cluster.
 fn not_owner(path: &Path, action: &str, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot {action} {}: {error}; run this as the user who started the cluster", path.display())
 }
 
-/// The entries of a folder with names such as `replica-2` or `frontend.log`: their paths, processes and extensions.
+/// Lists the entries of `folder` that are named after a process, such as `replica-2` or `frontend.log`. Returns the
+/// path, the process and the file extension of each.
 fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> {
     let mut found = Vec::new();
     if !folder.is_dir() {
@@ -353,7 +372,8 @@ fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> 
     Ok(found)
 }
 
-/// Deletes a data directory. A mount point or a symbolic link stays, empty, so that new data goes to the same disk.
+/// Deletes a data directory. If it is a mount point or a symbolic link, it is only emptied, so that new data goes to
+/// the same disk.
 fn delete_directory(folder: &Path) -> io::Result<()> {
     let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| entry.file_name() != "lost+found");

@@ -1,7 +1,8 @@
-//! `bazaar cluster isolate` and `heal`.
+//! `bazaar cluster isolate` and `bazaar cluster heal`: they simulate a network partition.
 //!
-//! The replica cuts its own links when it gets a signal (`bazaar_server::link::isolation`), and says so in its health.
-//! Nothing is stored here, so no note can outlive the process.
+//! The command sends the replica a signal. The replica then cuts its own links (`bazaar_server::link::isolation`), and
+//! reports that in its health. The command stores nothing, so it can never believe that a restarted replica is still
+//! isolated.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ impl LocalCluster {
         Ok(if messages.is_empty() { "no replica is isolated; nothing changed".into() } else { messages.join("\n") })
     }
 
-    /// Returns `None` if the replica was not isolated.
+    /// Ends the isolation of one replica. Returns a message for the user, or `None` if the replica was not isolated.
     async fn heal_replica(&self, process: &Running) -> Result<Option<String>> {
         let name = process.label.name;
         if process.is_paused()? {
@@ -72,11 +73,12 @@ impl LocalCluster {
         Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
     }
 
-    /// `None` if the replica does not answer.
+    /// Asks a replica whether it is isolated. Returns `None` if it does not answer.
     async fn is_isolated(&self, process: &Running) -> Option<bool> {
         Some(self.client_of(process)?.health().await.ok()?.isolated)
     }
 
+    /// Waits until the replica reports that it is isolated, or that it is not if `wanted` is false.
     async fn wait_for_isolation(&self, process: &Running, wanted: bool) -> Result<()> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.is_isolated(process).await != Some(wanted) {

@@ -1,4 +1,36 @@
-//! Controls a cluster that `bazaar cluster` started on this machine.
+//! Starts, finds and signals the processes of a cluster on this machine.
+//!
+//! `bazaar cluster start` exits while the servers keep running, and no daemon watches them. So every later command must
+//! find the processes again. It must never signal the wrong one, even if a pid was reused, the data directory was
+//! deleted, or several clusters run side by side.
+//!
+//! # The parts
+//!
+//! - [`LocalCluster`] has the operations, such as killing a process or waiting until it is ready.
+//! - `servers` checks that a program can start, and launches it with a *label* in its environment. The label has the
+//!   process's name, its data directory and its configuration.
+//! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
+//! - `folder` manages the data directory, with its logs, pid files and lock.
+//! - `names` names the processes and their listeners, and `programs` runs the server programs.
+//! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
+//! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
+//!
+//! # Invariants
+//!
+//! - Only a process with our label gets a signal. The label is read again just before each signal.
+//! - A command holds the directory's lock while it starts or stops processes, but not while it waits for them to become
+//!   ready. Killing and pausing need no lock.
+//! - Replicas get `--bootstrap` only until the cluster has been ready once. Later, a replica with an empty directory
+//!   has lost its data, and must not vote.
+//!
+//! # An example
+//!
+//! `bazaar cluster kill leader` lists the processes whose labels name this data directory, and asks the replicas among
+//! them who leads. Say that is replica 3. The command records this, sends SIGKILL, and waits until the process has
+//! exited. The other replicas elect a new leader. `bazaar cluster restart leader` then finds the record, and so starts
+//! replica 3 again and leaves the new leader alone.
+//!
+//! Begin reading at [`LocalCluster::act`].
 
 pub(crate) mod credentials;
 pub mod fault_guard;
@@ -48,11 +80,14 @@ use crate::{
     },
 };
 
+/// How long a process may take to become ready after its start.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to look for a leader. After a failure there is none for a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A damaged replica that has not begun its repair after this time needs the operator.
+/// How long a damaged replica gets to begin repairing itself. After that, a command stops waiting for it and tells the
+/// user.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between two polls of a process.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
 /// A subcommand of `bazaar cluster` that acts on one process.
@@ -64,7 +99,7 @@ pub enum Verb {
     Stop,
     Restart,
     Isolate,
-    /// Acts on all replicas.
+    /// Ends the isolation of all replicas, whichever process is named.
     Heal,
 }
 
@@ -92,7 +127,8 @@ pub struct LocalArgs {
 }
 
 impl LocalArgs {
-    /// The selected cluster, which need not exist yet.
+    /// Returns the cluster that the flags select, which need not exist yet. Fails if the configuration belongs to other
+    /// machines, or if the default data directory was started with another configuration.
     pub(crate) fn select(&self, context: &Context) -> Result<LocalCluster> {
         context.must_be_local()?;
         let config = context.config_path();
@@ -112,7 +148,7 @@ impl LocalArgs {
         Ok(LocalCluster { context: context.clone(), folder: Folder::at(&data) })
     }
 
-    /// The selected cluster, which must exist.
+    /// Returns the cluster that the flags select. Fails if it has never been started.
     pub fn open(&self, context: &Context) -> Result<LocalCluster> {
         let cluster = self.select(context)?;
         if !cluster.folder.exists()? {
@@ -130,6 +166,7 @@ impl LocalArgs {
     }
 }
 
+/// A cluster on this machine, identified by its data directory. Its processes may or may not be running.
 #[derive(Debug, Clone)]
 pub struct LocalCluster {
     pub(crate) context: Context,
@@ -137,7 +174,8 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// The same cluster, ready for requests. Unlike a signal, they need a valid configuration.
+    /// Returns a copy of this cluster with its credentials loaded, so that it can send requests. This is a separate
+    /// step because it needs a valid configuration, and sending a signal should work without one.
     pub(crate) fn connected(&self) -> Result<Self> {
         let access = match Credentials::of(&self.folder) {
             Some(credentials) => Some(credentials.access()?),
@@ -148,7 +186,8 @@ impl LocalCluster {
         Ok(Self { context: self.context.connected(access)?, folder: self.folder.clone() })
     }
 
-    /// Fails if processes have outlived the data directory. They must not become part of a new cluster.
+    /// Fails if processes still run although their data directory was deleted or moved. A start would otherwise mix
+    /// these processes with a new cluster.
     pub(crate) fn must_have_its_data(&self) -> Result<()> {
         let mut left = self.folder.all_running()?;
         left.retain(|name, process| {
@@ -175,8 +214,8 @@ impl LocalCluster {
         Ok(self.folder.running(name)?.is_some_and(|process| process.is_paused().is_ok_and(|paused| !paused)))
     }
 
-    /// Says which of these replicas are paused or stopped, and how to run them. The paused ones come first, because `start`
-    /// fails until they are resumed.
+    /// Returns a message for each of these replicas that is paused or stopped, with the command that brings it back.
+    /// Paused replicas come first, because `bazaar cluster start` fails until they are resumed.
     fn not_running(&self, replicas: impl Iterator<Item = ReplicaId>) -> Result<Vec<String>> {
         let mut paused = Vec::new();
         let mut stopped = Vec::new();
@@ -195,11 +234,12 @@ impl LocalCluster {
         Ok(paused)
     }
 
+    /// The message that a process is paused, with the command that resumes it.
     fn paused(&self, name: Name) -> String {
         format!("{name} is paused; resume it with: {}", command_line(Verb::Resume, name))
     }
 
-    /// Fails if one of these replicas is stopped or paused, or belongs to a cluster with other data.
+    /// Fails unless each of these replicas runs in this data directory and is not paused.
     pub fn must_run_all(&self, replicas: &[Replica]) -> Result<()> {
         match self.not_running(replicas.iter().map(|replica| replica.id))?.into_iter().next() {
             Some(reason) => bail!(CliError::new(Exit::Unavailable, reason)),
@@ -207,7 +247,7 @@ impl LocalCluster {
         }
     }
 
-    /// The process that has this name or role now.
+    /// Turns a target into the name of a process. For `leader`, this asks the replicas who leads now.
     pub(crate) async fn resolve(&self, target: Target) -> Result<Name> {
         match target {
             Target::Process(name) => Ok(name),
@@ -215,8 +255,10 @@ impl LocalCluster {
         }
     }
 
-    /// The process on which a verb acts. `resume leader` and `restart leader` undo the latest `pause`, `kill` or `stop` of
-    /// the leader, although another replica leads by now.
+    /// Decides which process the user means with a command such as `kill leader`.
+    ///
+    /// Usually `leader` is the replica that leads now. But `resume leader` and `restart leader` mean the replica that
+    /// the user last paused, killed or stopped as `leader`, although another one has been elected since.
     pub(crate) async fn resolve_for(&self, verb: Verb, target: Target) -> Result<Name> {
         if let Target::Process(name) = target {
             return Ok(name);
@@ -238,13 +280,14 @@ impl LocalCluster {
                 Some(_) => {}
             }
         }
-        // Those that this verb is meant for come first, and among them the latest.
+        // Prefer a former leader that this verb brings back, and among those the one that was taken down last.
         let former_leaders =
             away.iter().filter_map(|&(name, undo)| Some((undo == verb, self.folder.left_as_leader(name)?, name)));
         if let Some((_, _, name)) = former_leaders.max() {
             return Ok(name);
         }
-        // It may have been the leader when it crashed. And the present leader may be needed for the majority.
+        // A replica is down for another reason, and may have crashed as the leader. Do not guess: restarting the
+        // present leader instead could cost the cluster its majority.
         if let Some(&(name, undo)) = away.first() {
             let why = format!(
                 "{name} is stopped or paused, so 'leader' could mean it or the present leader; name a replica, for example: {}",
@@ -255,7 +298,7 @@ impl LocalCluster {
         self.resolve(target).await
     }
 
-    /// Waits for a leader among the processes of this cluster, and returns it.
+    /// Returns the id of the leader among this cluster's replicas. Waits up to [`LEADER_TIMEOUT`] for an election.
     pub(crate) async fn leader(&self) -> Result<ReplicaId> {
         let running = self.folder.all_running()?;
         let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
@@ -280,15 +323,16 @@ impl LocalCluster {
         bail!(CliError::new(Exit::Unavailable, "there is no leader; see: bazaar cluster status"))
     }
 
-    /// A client for a process, if it is a replica. It uses the addresses with which the process was started, because those
-    /// in the configuration may belong to another cluster by now.
+    /// Returns an HTTP client for a process, or `None` if it is not a replica. The client uses the addresses with which
+    /// the process was started, because the configuration file may have been edited since.
     fn client_of(&self, process: &Running) -> Option<Replica> {
         let Name::Replica(id) = process.label.name else { return None };
         let config = ClusterConfig::parse(&process.label.config_text).ok()?;
         Some(Replica::new(config.replica(id).ok()?, self.context.frontend.caller()))
     }
 
-    /// Acts on a process. Returns a message for the user.
+    /// Kills, pauses, resumes, stops, restarts or isolates the process `name`, or heals all replicas. Waits until that
+    /// has taken effect, and returns a message for the user.
     pub async fn act(&self, verb: Verb, name: Name) -> Result<String> {
         // A signal needs no lock, so that it also works while another command waits for the cluster to start.
         let _lock = if verb == Verb::Stop { Some(self.folder.lock().await?) } else { None };
@@ -307,7 +351,8 @@ impl LocalCluster {
                 Ok(format!("restarted {name}"))
             }
             (Verb::Stop, None) => Ok(format!("{name} is not running; nothing changed")),
-            // Whoever causes or ends a fault must learn that it has not happened.
+            // This is an error, because a user or script that wanted to cause or end a fault must learn that nothing
+            // has happened.
             (Verb::Kill | Verb::Pause | Verb::Resume | Verb::Isolate, None) => {
                 let restart = command_line(Verb::Restart, name);
                 bail!("{name} is not running in {}; start it with: {restart}", self.data().display())
@@ -329,7 +374,8 @@ impl LocalCluster {
             }
             (Verb::Resume, Some(process)) => {
                 let was_paused = process.is_paused()?;
-                // In any case, because the signal of an interrupted `pause` may still be on its way.
+                // Send SIGCONT even if the process seems to run: the SIGSTOP of an interrupted `pause` may not have
+                // taken effect yet.
                 process.resume().await?;
                 self.folder.forget_leader(name);
                 Ok(if was_paused {
@@ -341,6 +387,8 @@ impl LocalCluster {
         }
     }
 
+    /// Stops a process if it runs, starts it, and waits until it is ready. The checks come first, so that a mistake in
+    /// the configuration does not stop a running process.
     async fn restart(&self, name: Name) -> Result<()> {
         let config = self.context.cluster()?;
         must_be_configured(name, &config, self.folder.frontends())?;
@@ -359,7 +407,8 @@ impl LocalCluster {
         self.wait_ready(&[name], &config).await
     }
 
-    /// Checks whether these processes can start.
+    /// Checks that these processes could start with the current configuration, and returns them ready to be launched.
+    /// Fails if the cluster already runs with another configuration file.
     pub(crate) async fn check(&self, names: &[Name], config: &ClusterConfig) -> Result<Vec<Server>> {
         let file = self.context.config_path();
         if let Some(other) =
@@ -376,8 +425,8 @@ impl LocalCluster {
         Server::check_all(names, config, &file, Some(&self.folder)).await
     }
 
-    /// Waits until all of these are ready. The caller must not hold the lock: some processes become ready only after another
-    /// command has started others.
+    /// Waits until all these processes are ready. The caller must not hold the directory's lock, because a process may
+    /// become ready only after another command has started more replicas.
     pub(crate) async fn wait_ready(&self, names: &[Name], config: &ClusterConfig) -> Result<()> {
         let started = Instant::now();
         let mut waiting = names.to_vec();
@@ -397,7 +446,11 @@ impl LocalCluster {
         }
     }
 
-    /// Returns `None` if the process is ready, and an error if waiting does not help.
+    /// Checks once whether to keep waiting for a process, and returns the reason if so. `started` is when the wait
+    /// began.
+    ///
+    /// Returns `None` if the process is ready. It also returns `None`, after printing a note, if the process has
+    /// started properly but needs the user, for example because most replicas are down. Fails if the start has failed.
     async fn why_not_ready(&self, name: Name, config: &ClusterConfig, started: Instant) -> Result<Option<String>> {
         let Some(process) = self.folder.running(name)? else {
             // Another command may be restarting it.
@@ -471,7 +524,8 @@ impl LocalCluster {
         Ok(Some(failure.to_string()))
     }
 
-    /// The URL of a listener, which may differ from the configuration if that was changed after the start.
+    /// The URL of a process's listener, such as `public` or `admin`. For a running process, this is the address with
+    /// which it was started, even if the configuration has changed since.
     pub(crate) async fn url_of(&self, name: Name, listener: &str, config: &ClusterConfig) -> Result<String> {
         let mut listeners = self.folder.running(name)?.map(|process| process.label.listeners).unwrap_or_default();
         if listeners.is_empty() {
@@ -485,6 +539,7 @@ impl LocalCluster {
     }
 }
 
+/// Fails with a usage error if the cluster has no process of this name.
 fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Result<()> {
     match name {
         Name::Replica(id) => {
@@ -509,7 +564,7 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
     Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }
 
-/// The command line that does this to a process.
+/// The command that applies `verb` to a process, such as `bazaar cluster restart 3`, for use in advice.
 pub fn command_line(verb: Verb, name: Name) -> String {
     match name {
         _ if verb == Verb::Heal => advice::command("cluster heal"),
@@ -518,21 +573,23 @@ pub fn command_line(verb: Verb, name: Name) -> String {
     }
 }
 
-/// The data directory of a local cluster that runs with the configuration of this command.
+/// Searches for a running local cluster that uses this command's configuration file, and returns its data directory.
 pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
     let config = resolved(&context.config_path());
     let mut labels = Running::all().ok()?.into_iter().map(|process| process.label);
     Some(labels.find(|label| resolved(&label.config) == config)?.data)
 }
 
-/// For commands without `--data`: makes their advice about `bazaar cluster` act on the cluster that runs.
+/// Makes advice such as `bazaar cluster stop` name the running cluster's data directory, if that is not the default
+/// one. This is for commands that have no `--data` of their own to select a cluster.
 pub(crate) fn advise_on_running_cluster(context: &Context) {
     if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {
         advice::name_data(&data);
     }
 }
 
-/// For commands without `--data`: the credentials of the local cluster, if it was started with `--secure`.
+/// Finds the credentials of the local cluster, if it was started with `--secure`. This is for commands that have no
+/// `--data` to select a cluster.
 pub(crate) fn local_credentials(context: &Context) -> Option<Credentials> {
     Credentials::of(&Folder::at(&running_data(context).unwrap_or_else(|| implied_data(&context.config_path()))))
 }

@@ -6,18 +6,20 @@ use bazaar_protocol::{Address, ReplicaId, config::ClusterConfig};
 use bazaar_server::parse_listener;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// With more frontends, their ports would collide with those of the other processes.
+/// The most frontends that a local cluster can have. The ports of further frontends would collide with those of the
+/// other processes.
 pub(crate) const FRONTENDS_MAX: u16 = 50;
 
 /// The values of a [`Target`], for help and errors.
 pub(crate) const TARGETS: &str = "a replica number, leader, catalog, frontend, or frontend-2 and so on";
 
-/// A process. They start in this order, and stop in reverse.
+/// The name of a process in a local cluster. Names sort in the order in which the processes start; they stop in
+/// reverse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Name {
     Replica(ReplicaId),
     Catalog,
-    /// Counted from 1.
+    /// A frontend and its number, counted from 1.
     Frontend(u16),
 }
 
@@ -79,15 +81,17 @@ impl FromStr for Target {
     }
 }
 
+/// Lists all processes of a cluster with this configuration and this number of frontends.
 pub(crate) fn processes(config: &ClusterConfig, frontends: u16) -> Vec<Name> {
     let replicas = config.replicas.iter().map(|replica| Name::Replica(replica.id));
     replicas.chain([Name::Catalog]).chain((1..=frontends).map(Name::Frontend)).collect()
 }
 
+/// An address on which a process accepts connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Listener {
     pub(crate) process: Name,
-    /// Its name in the configuration, such as `public`, `service` or `peers`.
+    /// The listener's name in the configuration, such as `public`, `service` or `peers`.
     #[serde(rename = "listener")]
     pub(crate) name: String,
     pub(crate) address: Address,
@@ -100,7 +104,8 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// Parses the output of a process that was started with `--check`.
+    /// Parses the listeners that a program prints when it is run with `--check`. Returns `None` if a line has another
+    /// form.
     pub(crate) fn parse_all<'a>(process: Name, lines: impl Iterator<Item = &'a str>) -> Option<Vec<Self>> {
         let listener = |line: &str| {
             let (name, address) = parse_listener(line)?;
@@ -109,7 +114,8 @@ impl Listener {
         lines.map(listener).collect()
     }
 
-    /// The address in the configuration, to which the other processes connect.
+    /// The address at which the other processes look for this listener, according to `config`. Returns `None` for a
+    /// frontend, and for a replica that `config` lacks.
     pub(super) fn configured_address<'a>(&self, config: &'a ClusterConfig) -> Option<&'a Address> {
         let replica = |id| config.replicas.iter().find(|replica| replica.id == id);
         match (self.process, self.name.as_str()) {
@@ -121,14 +127,19 @@ impl Listener {
         }
     }
 
+    /// Whether a connection to `other` would reach this listener. If either address has a host name, only the ports are
+    /// compared.
     pub(super) fn is_reached_at(&self, other: &Address) -> bool {
         let ips = self.address.ip().zip(other.ip());
         self.address.port() == other.port() && ips.is_none_or(|(own, other)| own == other || own.is_unspecified())
     }
 }
 
-/// Why a cluster cannot work with these listeners, if so. An environment variable that sets the address of one process can
-/// cause that when all run on one machine.
+/// Looks for a listener that has port 0, shares its address with another one, or is not where the other processes would
+/// look for it. Returns a description of the first such problem.
+///
+/// A typical cause is an environment variable that is meant for one process, but that all processes on this machine
+/// see.
 pub(crate) fn conflict(listeners: &[Listener], config: &ClusterConfig) -> Option<String> {
     let mut users: HashMap<&Address, &Listener> = HashMap::new();
     for listener in listeners {

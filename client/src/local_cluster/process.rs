@@ -28,7 +28,8 @@ pub(super) const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Says what a process is, and with what it was started. The files may have changed since.
+/// Identifies a process as ours, and records the configuration and the program with which it was started. The files
+/// themselves may have changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Label {
     pub(crate) name: Name,
@@ -50,7 +51,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Returns `None` unless the process is one of ours.
+    /// Returns the process with this pid, or `None` unless `bazaar cluster` has started it.
     pub(crate) fn find(pid: u32) -> Result<Option<Self>> {
         let label = variable_of_group_leader(pid, LABEL_VARIABLE)?.and_then(|text| serde_json::from_str(&text).ok());
         Ok(label.map(|label| Self { pid, label }))
@@ -61,13 +62,14 @@ impl Running {
         process_ids()?.into_iter().filter_map(|pid| Self::find(pid).transpose()).collect()
     }
 
+    /// Whether the process has been stopped by a signal such as SIGSTOP.
     pub(crate) fn is_paused(&self) -> Result<bool> {
         Ok(process_state(self.pid)? == ProcessState::Paused)
     }
 
     /// Sends a signal. Returns `false` if the process has exited.
     fn signal(&self, signal: Signal) -> Result<bool> {
-        // It may have been found long ago, and the system reuses pids.
+        // Check the label again: the process may have exited since it was found, and the system reuses pids.
         if Self::find(self.pid)?.as_ref() != Some(self) {
             return Ok(false);
         }
@@ -92,14 +94,17 @@ impl Running {
         self.kill().await
     }
 
+    /// Sends SIGKILL, and waits until the process has exited.
     pub(crate) async fn kill(&self) -> Result<()> {
         self.change(Signal::KILL, ProcessState::Exited).await
     }
 
+    /// Sends SIGSTOP, and waits until the process is paused.
     pub(crate) async fn pause(&self) -> Result<()> {
         self.change(Signal::STOP, ProcessState::Paused).await
     }
 
+    /// Sends SIGCONT, and waits until the process runs again.
     pub(crate) async fn resume(&self) -> Result<()> {
         self.change(Signal::CONT, ProcessState::Running).await
     }
@@ -109,7 +114,7 @@ impl Running {
         self.signal(Signal::USR1).map(drop)
     }
 
-    /// Tells a replica to end that cut.
+    /// Tells an isolated replica to use its links to the other replicas again.
     pub(super) fn heal(&self) -> Result<()> {
         self.signal(Signal::USR2).map(drop)
     }

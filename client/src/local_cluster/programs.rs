@@ -11,14 +11,17 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
-/// Not passed on to replicas: they would bootstrap a cluster at every start.
+/// The environment variable that makes a replica create a new cluster. It is removed from the environment of child
+/// processes, because replicas would otherwise try that at every start.
 pub(crate) const BOOTSTRAP_VARIABLE: &str = "BAZAAR_ORDER_BOOTSTRAP";
 
+/// The path of another of our programs. All of them are installed in one directory.
 pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe().context("cannot find the path of this program")?.with_file_name(program))
 }
 
-/// Runs a program to its end. It can read a backup from the standard input of this one.
+/// Runs a program to its end, and collects its output. The program inherits standard input, so that it can read a
+/// backup from a pipe.
 pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output> {
     let mut command = Command::new(program);
     command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::inherit()).kill_on_drop(true);
@@ -30,14 +33,15 @@ pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output
     }
 }
 
-/// The first error that a program printed, or all that it printed, or how it ended.
+/// Says why a program has failed: its first `error:` line, or else all of its standard error, or else its exit status.
 pub(crate) fn first_error(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     let error = stderr.lines().find_map(|line| line.strip_prefix("error: ")).unwrap_or(stderr.trim());
     if error.is_empty() { output.status.to_string() } else { error.to_owned() }
 }
 
-/// Runs a job of `bazaar-order-raft`, which can read and write the databases of stopped replicas.
+/// Runs `bazaar-order-raft` for an offline job such as `restore`, and parses the JSON that it prints. Only that program
+/// can read and write the databases of stopped replicas.
 pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Result<T> {
     let program = path_of("bazaar-order-raft")?;
     let output = run(&program, arguments).await?;
@@ -45,7 +49,7 @@ pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Resu
     serde_json::from_slice(&output.stdout).with_context(|| other_version(&program))
 }
 
-/// The error if a program does not print what this one expects.
+/// The error message for a program whose output cannot be parsed, which suggests that it is from another release.
 pub(crate) fn other_version(program: &Path) -> String {
     format!("{} has another version than this program", program.display())
 }

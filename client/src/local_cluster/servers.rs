@@ -1,4 +1,4 @@
-//! Checks and starts the programs of the processes.
+//! Checks that a server can start with the current configuration, and launches it.
 
 use std::{
     ffi::OsString,
@@ -48,8 +48,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Runs the programs of these processes with `--check`, so that each reads the configuration and its environment as it
-    /// would at its start. Without `folder`, the environment defines the data directories.
+    /// Runs the program of each process with `--check`, so that it validates the configuration and its environment as
+    /// it would at a real start. Also fails if the listeners of the processes conflict.
+    ///
+    /// `folder` is the data directory of the local cluster. Without it, each program finds its data directory by
+    /// itself.
     pub(crate) async fn check_all(
         names: &[Name],
         config: &ClusterConfig,
@@ -64,6 +67,7 @@ impl Server {
         }
     }
 
+    /// Builds the command line of one process, and runs it with `--check` to learn its listeners.
     async fn check(name: Name, file: &Path, folder: Option<&Folder>) -> Result<Self> {
         let (program, own) = match name {
             Name::Replica(id) => ("bazaar-order-raft", vec!["--id".into(), id.to_string().into()]),
@@ -85,7 +89,8 @@ impl Server {
         Ok(Self { name, command, config, listeners: listeners.with_context(|| other_version(&program))? })
     }
 
-    /// Fails if another process uses one of its ports.
+    /// Fails if a port that this server needs is in use, unless the user of the port is the process that it will
+    /// replace.
     pub(crate) fn must_have_ports(&self, folder: &Folder) -> Result<()> {
         let file = self.config.display();
         for listener in &self.listeners {
@@ -119,7 +124,8 @@ impl Server {
         Ok(())
     }
 
-    /// Fails if a running process would look for this one at an address from an earlier configuration.
+    /// Fails if this server's address has changed since the process `other` was started, because `other` would keep
+    /// connecting to the old address.
     pub(crate) fn must_be_reachable_from(&self, other: &Running) -> Result<()> {
         let Ok(earlier) = ClusterConfig::parse(&other.label.config_text) else { return Ok(()) };
         for listener in &self.listeners {
@@ -180,7 +186,7 @@ impl Server {
     }
 }
 
-/// The error for a process that exited at its start, with the last line of its log.
+/// The error message for a process that exited right after its start. It quotes the last line of the process's log.
 pub(crate) fn did_not_start(name: Name, folder: &Folder) -> String {
     let log = folder.log_file(name);
     let last = last_line(&log).ok().filter(|line| !line.is_empty());

@@ -1,4 +1,4 @@
-//! `bazaar config`.
+//! `bazaar config check`: validates the configuration, by running each server's program with `--check`.
 
 use std::path::{Path, PathBuf};
 
@@ -42,7 +42,7 @@ enum ConfigCommand {
 struct ConfigReport {
     config: PathBuf,
     listeners: Vec<Listener>,
-    /// The processes of other machines.
+    /// The processes that were not checked, because they run on other machines.
     skipped: Vec<Name>,
 }
 
@@ -61,6 +61,7 @@ impl Report for ConfigReport {
     }
 }
 
+/// Runs `bazaar config check`, and prints the address of every listener.
 pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
     let ConfigCommand::Check { mut names } = args.command;
     let config = context.cluster()?;
@@ -80,13 +81,15 @@ pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
     Ok(())
 }
 
-/// The processes that cannot be checked here, because each machine has only the certificates of its own.
+/// Lists the processes that seem to run on other machines, because their certificates are not on this one. They cannot
+/// be checked here.
 fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
     let has_certificate = |process: &str| tls_of(file, process).is_none_or(|tls| Path::new(&tls.certificate).exists());
     let (here, elsewhere): (Vec<Name>, Vec<Name>) =
         processes(config, 1).into_iter().partition(|name| has_certificate(&name.to_string()));
     let is_one_machine = config.replicas.iter().all(|replica| replica.service.host() == config.catalog.service.host());
     let is_operator = here.is_empty() && has_certificate("operator");
-    // A missing certificate is an error if all processes run here, or if the path leads to none at all.
+    // If all processes share one machine, or no certificate is found at all, a missing certificate is a mistake. Then
+    // no process is skipped, so that the check reports it.
     if !is_operator && (is_one_machine || here.is_empty()) { Vec::new() } else { elsewhere }
 }

@@ -24,13 +24,15 @@ use crate::{
 
 /// How long to retry a change during an election or another change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a new member may take to copy the leader's data.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// How long a new member may be unable to catch up, for example because it is down.
+/// The command gives up if a new member cannot make progress for this long, for example because it is down.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Time between two notes about the progress.
 const NOTE_PERIOD: Duration = Duration::from_secs(2);
-/// A learner gets its vote when it lacks at most this many entries. The leader's own limit is higher.
+/// The command asks for a learner's promotion to voter when the learner lacks at most this many log entries. The leader
+/// checks the lag too, with a higher limit.
 const LAG_ENTRIES_MAX: u64 = 500;
 
 const EXAMPLES: &str = "\
@@ -112,9 +114,11 @@ impl Report for Changed {
     }
 }
 
+/// Runs a subcommand of `bazaar members`.
 pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // Also before a change: it fails at once if no replica answers or permits it, while a change would wait for a leader.
+    // List the members even before a change. This fails at once if no replica answers or access is denied, whereas the
+    // change would first wait for a leader.
     let listed = cluster.list().await?;
     if !matches!(args.command, MembersCommand::List) {
         context.must_match_url().await?;
@@ -124,7 +128,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             context.printer.print(&listed);
             return Ok(());
         }
-        // Each command succeeds if its result is there already, so that it can be repeated after a lost response.
+        // A command succeeds if its goal is already reached, so that the user can repeat it after a lost response.
         MembersCommand::Add { id } | MembersCommand::Replace { id } if cluster.votes_with_its_data(id).await? => {
             (format!("replica {id} already votes with its present data directory; nothing changed"), listed)
         }
@@ -150,14 +154,16 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     Ok(())
 }
 
+/// Does the same as `bazaar members replace ID`. The replica must already run with an empty data directory.
 pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
     run(context, MembersArgs { command: MembersCommand::Replace { id } }).await
 }
 
-/// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
+/// Checks that the replica `id` can be stopped and replaced. Fails unless it is a member, the other replicas have a
+/// majority without it, and the user may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // As in `run`, to fail at once.
+    // This fails at once if no replica answers or access is denied. The next request would wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
         bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
@@ -166,6 +172,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     checked.map(drop).with_context(|| format!("cannot stop replica {id}"))
 }
 
+/// The replicas of the configuration, with the requests that read and change their membership.
 struct Cluster {
     config: ClusterConfig,
     replicas: Vec<Replica>,
@@ -194,13 +201,13 @@ impl Cluster {
         bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))
     }
 
-    /// The members according to the leader; waits for an election. Whatever depends on who is a member uses this,
-    /// because any other replica may lack the last change.
+    /// Reads the members from the leader, and waits for an election if necessary. Decisions must use this list, because
+    /// a follower may not know the latest change.
     async fn current(&self) -> Result<Vec<MemberView>> {
         Ok(self.ask_leader(Replica::members).await?.members)
     }
 
-    /// `Err` says why there is none.
+    /// Finds the replica that leads and is ready. If there is none, the error says why.
     async fn leader(&self) -> Result<&Replica> {
         let mut why = "there is no leader".to_owned();
         for replica in self.replicas.iter().rev() {
@@ -213,13 +220,15 @@ impl Cluster {
         bail!(why)
     }
 
+    /// Returns the configuration of the replica `id`, and the client for it.
     fn configured(&self, id: ReplicaId) -> Result<(&ReplicaConfig, &Replica)> {
         let config = configured(&self.config, id)?;
         let replica = self.replicas.iter().find(|replica| replica.id == id).context("every replica has a client")?;
         Ok((config, replica))
     }
 
-    /// Whether the process that runs under this number is a voter, and not a new or an outdated incarnation of one.
+    /// Whether the running replica `id` is a voter with the data directory that it has now. A replica that has lost its
+    /// disk keeps its number, but is a new incarnation, which the cluster does not know as a voter.
     async fn votes_with_its_data(&self, id: ReplicaId) -> Result<bool> {
         let (_, replica) = self.configured(id)?;
         let members = self.current().await?;
@@ -231,7 +240,8 @@ impl Cluster {
         Ok(own.cluster_id == leader.cluster_id && members.iter().any(is_voter))
     }
 
-    /// A replica that still has its data would run twice, as the old and as the new member.
+    /// Fails unless the member `id` is ready to be replaced: it must run with an empty data directory, or be a learner
+    /// already. A replica that still had its data would be the old and the new member at once.
     async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         if !self.current().await?.iter().any(|member| member.id == id) {
@@ -241,7 +251,7 @@ impl Cluster {
             let why = format!("replica {id} does not answer ({failure}); start it with an empty data directory first");
             CliError::caused_by(&failure, why)
         })?;
-        // A learner was left by an interrupted replacement, which now continues.
+        // If the replica is a learner, an earlier replacement was interrupted, and this one continues it.
         if health.has_no_data() || health.role == Role::Learner {
             return Ok(());
         }
@@ -262,6 +272,8 @@ impl Cluster {
         self.change(&MemberChange::Promote { id }).await
     }
 
+    /// Waits until the learner `id` has nearly the whole log, and prints its progress. Fails if the learner is blocked
+    /// for too long, or needs more than an hour.
     async fn wait_caught_up(&self, id: ReplicaId) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         let began = Instant::now();
@@ -299,11 +311,13 @@ impl Cluster {
         }
     }
 
+    /// Asks the leader to make one change of the members, and returns the new members.
     async fn change(&self, change: &MemberChange) -> Result<Members> {
         self.ask_leader(async |leader| leader.change_members(change).await).await
     }
 
-    /// Sends a request to the leader. Retries during elections and other changes.
+    /// Sends a request to the leader. It retries for up to [`CHANGE_TIMEOUT`] while there is no leader, or while
+    /// another change of the members is in progress.
     async fn ask_leader(&self, request: impl AsyncFn(&Replica) -> Result<Members, Failure>) -> Result<Members> {
         let began = Instant::now();
         let mut has_noted = false;
@@ -329,7 +343,8 @@ impl Cluster {
     }
 }
 
-/// Why a learner cannot catch up. The leader does not always notice that the replica is down.
+/// Says why a learner cannot catch up, or returns `None` if nothing is known to block it. This also looks at the result
+/// of asking the learner for its `health`, because the leader does not always notice that a learner is down.
 fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option<String> {
     if learner.problem.is_none() && matches!(health, Err(Failure::Refused)) {
         return Some(format!("replica {} at {} refuses connections", learner.id, learner.service));
@@ -337,6 +352,7 @@ fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option
     learner.problem.clone()
 }
 
+/// Whether a request about the members may succeed later, for example after an election.
 fn is_retryable(failure: &Failure) -> bool {
     match failure {
         Failure::Api(error) => matches!(

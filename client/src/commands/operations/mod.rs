@@ -1,4 +1,14 @@
-//! Commands that set up, inspect and repair a cluster.
+//! The commands with which an operator sets up, inspects and repairs a cluster.
+//!
+//! - **Setting up.** [`cluster`] runs everything on this machine. For several machines, [`setup`] writes the files for
+//!   each host, and [`init`] forms the cluster. [`certs`] and [`tokens`] create credentials, and [`config`] validates
+//!   the configuration.
+//! - **Inspecting.** [`ready`] asks one process, [`status`] asks all of them, [`check`] verifies the data, and [`log`]
+//!   shows the Raft log.
+//! - **Repairing.** [`members`] adds, removes and replaces replicas. [`backup`] saves and restores the data.
+//!
+//! Most of these commands talk directly to the replicas, at the addresses in the configuration. So they also work while
+//! no frontend runs.
 
 pub mod backup;
 pub mod certs;

@@ -1,4 +1,4 @@
-//! `bazaar ready`, for health checks and scripts.
+//! `bazaar ready`: checks whether a process is ready, or waits until it is. It is meant for health checks and scripts.
 
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,7 @@ impl Report for ReadyReport {
     }
 }
 
+/// Runs `bazaar ready`.
 pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     let process = match &args.process {
         Some(url) if !is_http(url) => {
@@ -64,13 +65,15 @@ pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     Ok(())
 }
 
+/// The state to wait for. A process is live if it responds at all, and ready if it can serve requests.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Goal {
     Live,
     Ready,
 }
 
-/// Waits until the process at one of the client's URLs is live or ready.
+/// Polls until a process at one of the URLs of `process` has reached the `goal`. It asks at least once, even if
+/// `timeout` is zero. Denied access fails at once.
 pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, timeout: Duration) -> Result<()> {
     let (path, state) = match goal {
         Goal::Live => ("/livez", "live"),

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{context::Context, output::Report};
 
-/// Lets secret scanners recognize the tokens.
+/// Every token begins with this text, so that tools which scan for leaked secrets can recognize it.
 const PREFIX: &str = "bazaar_";
 
 const EXAMPLES: &str = "\
@@ -53,6 +53,7 @@ fn parse_name(text: &str) -> Result<KeyScope, String> {
     KeyScope::new(text).map_err(|error| error.to_string())
 }
 
+/// Runs `bazaar tokens new`. It only prints the token and its entry; the user adds the entry to the tokens file.
 pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
     let TokensAction::New(args) = &args.action;
     let made = made(args);
@@ -61,12 +62,16 @@ pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
     Ok(())
 }
 
+/// A new token.
 #[derive(Debug, Serialize)]
 pub(super) struct Made {
+    /// The secret that the client sends.
     pub(super) token: String,
+    /// The text for the tokens file of the servers. It has only a hash of the secret.
     pub(super) entry: String,
 }
 
+/// Generates a random token with the name, scopes, account and lifetime in `args`.
 pub(super) fn made(args: &NewArgs) -> Made {
     let token = format!("{PREFIX}{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
     let scopes: Vec<String> = args.scopes.iter().map(|scope| format!("\"{scope}\"")).collect();

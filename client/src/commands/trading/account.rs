@@ -1,4 +1,4 @@
-//! `bazaar account`.
+//! `bazaar account`: shows what an account owns and holds.
 
 use anyhow::Result;
 use bazaar_protocol::api::baskets::{AccountView, PositionView};
@@ -27,6 +27,7 @@ impl Report for AccountView {
     }
 }
 
+/// Runs `bazaar account`.
 pub async fn run(context: &Context, id: &AccountId) -> Result<()> {
     let account = context.wait_for(context.frontend.account(id)).await;
     context.printer.print(&account.map_err(|failure| explained(&context.frontend, &failure))?);

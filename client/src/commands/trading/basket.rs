@@ -1,4 +1,4 @@
-//! `bazaar basket`.
+//! `bazaar basket`: trades several stocks in one step, or reserves them in a hold until they are paid for.
 
 use std::{
     fs, io,
@@ -55,6 +55,7 @@ Examples:
 
 If the command ends without a result, also after Ctrl-C, its error names the key. Run it again with that --key.";
 
+/// `bazaar basket holds --cancel` cancels this many holds in parallel.
 const CANCELS_AT_ONCE: usize = 64;
 const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE]'";
 
@@ -163,6 +164,7 @@ struct ReturnArgs {
     no_restock: bool,
 }
 
+/// Parses an argument of `bazaar basket return`. For example, `0:2` means two units of the basket's first line.
 fn parse_returned(text: &str) -> Result<ReturnedLine, String> {
     let form = "expected INDEX:QUANTITY, such as 0:2";
     let (index, quantity) = text.split_once(':').ok_or(form)?;
@@ -188,6 +190,7 @@ struct HoldsArgs {
     limit: u32,
 }
 
+/// Runs a subcommand of `bazaar basket`.
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         BasketCommand::New(args) => create(context, args).await,
@@ -204,6 +207,7 @@ pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     }
 }
 
+/// Runs `bazaar basket new`: trades the lines at once, or with `--hold-seconds` reserves them.
 async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let NewArgs { words, file, hold_seconds, account, reference, key } = args;
     let (numbers, lines) = read_lines(&words, file)?;
@@ -214,6 +218,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
 }
 
+/// Runs `bazaar basket change`: gives a hold other lines, a new deadline, or both.
 async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     let ChangeArgs { basket: SettleArgs { id, key }, words, file, hold_seconds } = args;
     let has_lines = file.is_some() || !words.is_empty();
@@ -226,6 +231,7 @@ async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &lines))?)
 }
 
+/// Runs `bazaar basket return`: returns some or all lines of a confirmed basket.
 async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let ReturnArgs { basket: SettleArgs { id, key }, lines, no_restock } = args;
     let change = Change::new(key);
@@ -240,7 +246,10 @@ fn usage(InvalidValue(message): InvalidValue) -> CliError {
     CliError::new(Exit::Usage, message)
 }
 
-/// Prints why lines were rejected. The response has only their indexes, which refer to `lines` if the command has sent any.
+/// Prints why each rejected line of a basket has failed, and adds the names of their stocks to the error.
+///
+/// The server names a line only by its index. `lines` are the lines that the command has sent, and `numbers` are their
+/// line numbers in the user's input. Both are empty for a command that sends no lines.
 fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: &[LineBody]) -> CliError {
     for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
         let index = rejected["index"].as_u64().unwrap_or(u64::MAX) as usize;
@@ -256,7 +265,8 @@ fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: 
     error
 }
 
-/// See [`parse_lines`].
+/// Reads the lines of a basket from `file`, or else from the `words` of the command line, three for each line. Returns
+/// the same as [`parse_lines`].
 fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Vec<LineBody>)> {
     let text = match file {
         Some(file) if file == Path::new("-") => {
@@ -268,7 +278,8 @@ fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Ve
     Ok(parse_lines(&text)?)
 }
 
-/// Returns the lines that are not blank, and their numbers in the text, from 1.
+/// Parses the lines of a basket, skipping blank ones. Returns two lists of equal length: the line numbers in the text,
+/// counted from 1, and the parsed lines.
 fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
     let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
@@ -278,7 +289,8 @@ fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
     parsed.collect()
 }
 
-/// The name is everything between the first word and the last, because it can contain spaces.
+/// Parses a line such as `buy GameStart 3@16`. The stock's name is everything between the first word and the last,
+/// because it can contain spaces.
 fn parse_line(line: &str) -> Result<LineBody> {
     let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
     let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
@@ -297,6 +309,7 @@ fn parse_total(text: &str) -> Result<Total, &'static str> {
     serde_json::from_str(text).map_err(|_| "expected an amount with at most two decimals, such as 31.98")
 }
 
+/// Ends a hold, and prints the basket. `action` is `confirm` or `cancel`.
 async fn settle(context: &Context, action: &str, args: SettleArgs, body: &impl Serialize) -> Result<()> {
     let change = Change::new(args.key);
     let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, body);
@@ -304,7 +317,7 @@ async fn settle(context: &Context, action: &str, args: SettleArgs, body: &impl S
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
-/// The body `{}`.
+/// The body of a request without parameters. It is serialized as `{}`.
 #[derive(Serialize)]
 struct Nothing {}
 
@@ -359,6 +372,7 @@ struct HoldsReport {
     next_after: Option<u64>,
 }
 
+/// Runs `bazaar basket holds`: lists the open holds, or with `--cancel` cancels them.
 async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
     if args.cancel {
         return cancel_all(context, &args).await;
@@ -394,6 +408,7 @@ impl Report for CancelReport {
     }
 }
 
+/// Cancels all open holds that match the filters in `args`, page by page, and prints how many it has cancelled.
 async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     let frontend = &context.frontend;
     let mut report = CancelReport { cancelled: 0 };
@@ -407,7 +422,7 @@ async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
         for result in context.wait_for(join_all(cancels)).await {
             match result {
                 Ok(_) => report.cancelled += 1,
-                // It has ended meanwhile.
+                // The hold has ended since it was listed, so there is nothing to cancel.
                 Err(failure) if failure.status() == Some(409) => {}
                 Err(failure) => return Err(explained(frontend, &failure)),
             }

@@ -1,4 +1,7 @@
-//! Sends a request with an idempotency key. However the command ends without the result, its error names the key.
+//! Sends a write, such as a trade, so that the user can always retry it safely.
+//!
+//! After a timeout or Ctrl-C, nobody knows whether the write has happened. The error then names the request's
+//! idempotency key. A second command with that key makes the change at most once.
 
 use anyhow::{Result, bail};
 use bazaar_protocol::ErrorKind;
@@ -15,20 +18,21 @@ use crate::{
     },
 };
 
-/// One trade, basket, return or change of a stock.
+/// One write that a command sends: a trade, a basket, a return or a change of a stock.
 pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
-    /// Whether the user chose the key, so that an earlier command may have sent it.
+    /// Whether the user gave the key. If so, an earlier command may already have sent this request.
     may_be_retry: bool,
 }
 
 impl Change {
-    /// Generates a key if the user gave none.
+    /// Begins a write with the user's key, or with a random one if the user gave none.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
         Self { may_be_retry: key.is_some(), key: key.unwrap_or_else(fresh_key) }
     }
 
-    /// Waits for the response to `request`, or for a signal. `explain` describes a failure of the process at `url`.
+    /// Waits for the response to `request`, which goes to the process at `url`. A signal such as Ctrl-C ends the wait.
+    /// If the outcome is unknown, the error names the key for a retry. `explain` turns a failure into a message.
     pub(crate) async fn send<T>(
         &self,
         printer: Printer,
@@ -46,7 +50,8 @@ impl Change {
         }
     }
 
-    /// [`Self::send`] for a command with one request.
+    /// Waits for a request to the frontend, as [`Self::send`] does. It installs the signal handlers itself, so it suits
+    /// a command that sends only one write.
     pub(crate) async fn send_to_frontend<T>(
         &self,
         context: &Context,
@@ -56,13 +61,14 @@ impl Change {
         self.send(context.printer, &mut signals, context.frontend.choose().await, request, sentence).await
     }
 
-    /// Prints the result, and fails like [`Self::check_printed`].
+    /// Prints the result of the write. Fails if the output could not be written; see [`Self::check_printed`].
     pub(crate) fn print(&self, context: &Context, result: &impl Report) -> Result<()> {
         context.printer.print(result);
         self.check_printed()
     }
 
-    /// Fails if the result could not be written. The exit code alone would suggest that nothing has happened.
+    /// Fails if the result could not be written to standard output. The error says that the request has succeeded,
+    /// because the exit code alone would suggest that nothing has happened.
     pub(crate) fn check_printed(&self) -> Result<()> {
         if output::failure().is_some() {
             bail!(self.error(Exit::Failed, "the request succeeded, but its result was not written"));
@@ -70,9 +76,12 @@ impl Change {
         Ok(())
     }
 
+    /// Builds the error for a failed write. If the write may have happened anyway, the error says to retry with the
+    /// same key. If it was rejected under a key that the user gave, the error usually suggests a new key.
     fn failed(&self, failure: &Failure, explanation: &str) -> CliError {
         if !failure.leaves_trade_unknown(self.may_be_retry) {
-            // A rejection is stored under the key. The message for a reused key already says so, and no key reopens a hold.
+            // A rejection is stored under its key, so the same key would be rejected again. The hint is left out if the
+            // server's message already gives it, or if the hold has ended, which no key can change.
             let no_hint =
                 [ErrorKind::KeyReused, ErrorKind::HoldExpired, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed];
             let is_stored = self.may_be_retry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
@@ -81,7 +90,7 @@ impl Change {
         }
         let what = match failure {
             Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => "outcome unknown".to_owned(),
-            // Their explanations advise another try without a word about the key.
+            // The usual explanations of these failures advise trying again, which is unsafe without the key.
             Failure::Broken(_) | Failure::Foreign { .. } => format!("outcome unknown ({failure})"),
             _ => format!("outcome unknown ({explanation})"),
         };
@@ -90,6 +99,7 @@ impl Change {
         error
     }
 
+    /// An error that says `what` has happened, and how to retry with the same key.
     fn error(&self, exit: Exit, what: &str) -> CliError {
         // Pasted into a shell, this must be the same key, and must not look like a flag.
         let key = self.key.as_str().replace('\'', r"'\''");

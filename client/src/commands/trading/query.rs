@@ -41,7 +41,7 @@ pub struct QueryArgs {
 struct QueryReport {
     stock: StockView,
     cache: CacheCounts,
-    /// Whether the last response may be old.
+    /// Whether the values in the last response may be outdated.
     stale: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<Repeated>,
@@ -60,6 +60,7 @@ impl Report for QueryReport {
     }
 }
 
+/// Runs `bazaar query`: looks up a stock once or repeatedly, and prints the last response.
 pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
     let mut latencies = Latencies::default();
     let mut cache = CacheCounts::default();

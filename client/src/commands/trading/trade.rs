@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// The end of the help for `command`, which is the words between `bazaar` and the stock.
+/// The examples at the end of a trade command's help. `command` is what the user types between `bazaar` and the stock's
+/// name, such as `buy` or `trade buy`.
 pub fn examples(command: &str) -> String {
     format!(
         "\
@@ -87,14 +88,16 @@ pub struct ReturnArgs {
     key: Option<IdempotencyKey>,
 }
 
+/// Parses the quantity of a trade. The error names the valid range.
 pub(super) fn parse_quantity(text: &str) -> Result<Quantity, String> {
     // 0 is invalid too, so text that is not a number gets the same error.
     Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
 }
 
+/// The result of one or more trades.
 #[derive(Debug, Serialize)]
 struct TradeReport {
-    /// The last order again: scripts read the key and the price here.
+    /// The last order. Its fields are at the top level of the JSON output, where scripts read the key and the price.
     #[serde(flatten)]
     order: OrderView,
     /// The cluster that the number of the last order belongs to.
@@ -113,7 +116,8 @@ impl Report for TradeReport {
     }
 }
 
-/// The text form of each trade.
+/// Describes an order in one line, such as `order 7: bought 3 GameStart at 15.99, key K`. `is_replay` adds that an
+/// earlier request made this order.
 fn line(order: &OrderView, is_replay: bool) -> String {
     let OrderView { number, name, side, quantity, price, key, .. } = order;
     let done = match side {
@@ -128,7 +132,7 @@ fn line(order: &OrderView, is_replay: bool) -> String {
     format!("order {number}: {done} {quantity} {name}{of} at {price}{restock}{account}, key {key}{note}")
 }
 
-/// Stops at the first trade that fails.
+/// Runs `bazaar buy`, `sell` or `trade`: makes the trade once or repeatedly, and stops at the first failure.
 pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut latencies = Latencies::default();
     let mut accepted = 0;
@@ -150,7 +154,7 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
         };
         replayed += u64::from(was_replay);
         accepted += u64::from(!was_replay);
-        // The report contains the last one.
+        // The last trade is printed with the report.
         if left > 0 && context.printer.format == Format::Table {
             print_line(line(&order, was_replay));
         }
@@ -169,7 +173,7 @@ impl Report for Receipt<OrderView> {
     }
 }
 
-/// `bazaar return`.
+/// Runs `bazaar return`: returns all or part of a buy.
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(args.key);
     let frontend = context.frontend.of_cluster(args.number.cluster);

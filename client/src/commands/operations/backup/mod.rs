@@ -1,4 +1,22 @@
-//! `bazaar backup`.
+//! `bazaar backup`, `bazaar restore` and `bazaar recover`: they copy a cluster's data, and create a new cluster from
+//! it.
+//!
+//! Replication does not help if most disks are lost, so operators also need a copy outside the cluster. A backup is one
+//! file with all orders and stocks, which a running replica sends over HTTP.
+//!
+//! - `take` chooses a replica, downloads the backup, and verifies it while writing it.
+//! - `series` manages a directory with the newest backups, for `--keep`.
+//! - [`restore`] creates the data directories of a new cluster from a backup.
+//! - [`recover`] does the same from the data directories of stopped replicas, which may be damaged.
+//!
+//! The last two run the replica's program to do the work, because only that program can open the databases.
+//!
+//! A backup file gets its final name only after it has been verified and synced. Old backups are deleted only after
+//! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
+//! `backups/orders.backup.partial`, renames it after the current time, and then deletes all but the newest seven
+//! backups of this cluster. If the download breaks off, the partial file is removed and all old backups stay.
+//!
+//! Begin reading at [`run`].
 
 pub mod recover;
 pub mod restore;
@@ -76,7 +94,7 @@ enum BackupCommand {
 #[derive(Debug, Serialize)]
 struct BackupReport {
     file: PathBuf,
-    /// `taken_unix_s` of the manifest as readable text.
+    /// The time at which the backup was taken, as a date and time in UTC.
     taken: String,
     #[serde(flatten)]
     backup: Verified,
@@ -113,6 +131,7 @@ impl Report for BackupReport {
     }
 }
 
+/// Runs `bazaar backup`: saves a backup, streams it to standard output, or inspects an existing one.
 pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
     let (file, backup) = match (args.command, args.file) {
         (Some(BackupCommand::Inspect { file }), other) => {
@@ -131,7 +150,8 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
     Ok(())
 }
 
-/// Writes a backup to the file `path`, or with `keep` into that directory. Leaves no file behind if that fails.
+/// Saves a backup in the file `path`. With `keep`, `path` is a directory: the backup is added to it, and old backups
+/// are deleted. Returns the new file and its description. A failed download leaves no file behind.
 async fn save(
     context: &Context,
     path: &Path,
@@ -147,7 +167,7 @@ async fn save(
     let draft = DraftFile::begin_as(&file, path.join(series::PARTIAL))?;
     let folder = path.to_owned();
     let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, folder))).await?;
-    // Only now, so that backups that fail never cost the good ones.
+    // Old backups are deleted only after the new one is complete, so a failed backup never costs a good one.
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);
     let source = source.context("the backup comes from a replica that is not in the configuration")?;
@@ -165,7 +185,7 @@ async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
     let advice = "a backup is binary data; redirect standard output to a file or a program";
     ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, advice));
     let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
-    // With JSON output, programs read standard error.
+    // With JSON output, a program may parse standard error, so it gets no note in plain text.
     if context.printer.format == Format::Table {
         let orders = counted(manifest.orders, "order");
         print_note(&format!("backed up {orders} from replica {} ({bytes} bytes)", manifest.replica));
@@ -173,12 +193,13 @@ async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
     Ok(())
 }
 
+/// Reads a whole backup and verifies its checksums, without unpacking it. Blocks.
 fn inspect(path: &Path) -> Result<Verified> {
     let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
     read_archive(BufReader::new(file), &mut NullSink).with_context(|| format!("invalid backup {}", path.display()))
 }
 
-/// Seconds since 1970 as date and time in UTC.
+/// Formats seconds since 1970 as a date and time in UTC.
 fn utc(unix_s: u64) -> String {
     let taken = i64::try_from(unix_s).ok().and_then(|unix_s| OffsetDateTime::from_unix_timestamp(unix_s).ok());
     let Some(taken) = taken else { return "after the year 9999".to_owned() };

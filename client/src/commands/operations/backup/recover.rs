@@ -1,4 +1,4 @@
-//! `bazaar recover`.
+//! `bazaar recover`: creates a new cluster from the data directories of stopped replicas, and says what may be missing.
 
 use std::path::PathBuf;
 
@@ -72,7 +72,7 @@ impl Report for RecoverReport {
     }
 }
 
-/// What the new cluster may lack, and why.
+/// Describes which orders and changes the recovered cluster may lack, and why.
 fn missing(recovered: &Recovered) -> String {
     let Recovered { restored, complete, unread_voters, lost_through, committed_orders, last_order_time, .. } =
         recovered;
@@ -100,6 +100,7 @@ fn missing(recovered: &Recovered) -> String {
     lines.join("\n  ")
 }
 
+/// Runs `bazaar recover`. Fails after printing its report if log entries are known to be lost.
 pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     let RecoverArgs { directories, data } = args;
     let mut job = vec!["recover".into(), "--".into(), context.config_path().into(), data.clone().into()];

@@ -1,4 +1,4 @@
-//! `bazaar restore`.
+//! `bazaar restore`: creates the data directories of a new cluster from a backup.
 
 use std::path::{Path, PathBuf};
 
@@ -42,7 +42,7 @@ impl Report for RestoreReport {
     }
 }
 
-/// What the new cluster holds, and where it is.
+/// Describes a restored cluster for the user: how many orders it has, where they came from, and where its data is.
 pub(crate) fn created(restored: &Restored, data: &Path) -> String {
     let Restored { cluster_id, replicas, from_cluster_id, index, orders, digest, .. } = restored;
     let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
@@ -55,6 +55,7 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
     )
 }
 
+/// Tells the user how to stop the old cluster and start the new one, whose data is in `data`.
 pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advise_on_running_cluster(context);
     // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
@@ -67,6 +68,7 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     ))
 }
 
+/// Runs `bazaar restore`. The replica's program does the work, because only it can write the databases.
 pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {
     let RestoreArgs { file, data } = args;
     let job = ["restore".into(), "--".into(), context.config_path().into(), file.into(), data.clone().into()];

@@ -16,22 +16,27 @@ use time::OffsetDateTime;
 
 use crate::api::admin::Replica;
 
-/// The names of the backups, with 0 for each digit. They sort by time.
+/// The form of a backup's file name, with 0 in place of each digit. Sorting such names sorts the backups by time.
 const PATTERN: &str = "orders-0000-00-00T000000.000Z.backup";
-/// All backups are first written under this name, so that interrupted ones do not pile up.
+/// The name of a backup while it is being written. It is always the same, so the next run overwrites what an
+/// interrupted run has left.
 pub(super) const PARTIAL: &str = "orders.backup.partial";
 
+/// The file name for a backup that is taken at this time.
 pub(super) fn name_at(utc: OffsetDateTime) -> String {
     let (hour, minute, second, milli) = utc.to_hms_milli();
     format!("orders-{}T{hour:02}{minute:02}{second:02}.{milli:03}Z.backup", utc.date())
 }
 
-/// Reads a backup that is being written to `folder`, and fails before that fills the disk. A timer makes these backups,
-/// often on the disk of a replica, and must not stop its trades.
+/// Wraps the download of a backup, and fails when the disk of `folder` is nearly full.
+///
+/// Backups with `--keep` usually run unattended, often on the disk of a replica. If they filled that disk, the replica
+/// would have to stop taking trades.
 pub(super) struct WhileRoom<R> {
     input: R,
     folder: PathBuf,
-    /// The replica has at least as much data as its backup.
+    /// The bytes read so far. They serve as an estimate of the replica's data, which is at least as large as its
+    /// backup.
     bytes: u64,
 }
 
@@ -56,7 +61,7 @@ impl<R: Read> Read for WhileRoom<R> {
     }
 }
 
-/// The backups in a directory besides `new`, the newest first.
+/// Lists the backups in `folder` other than `new`, the newest first.
 fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     let mut others = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
@@ -71,8 +76,11 @@ fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     Ok(others)
 }
 
-/// Deletes the oldest backups until `keep` are left. `new` always stays, even if the clock was set back. Only backups
-/// that it `supersedes` count; returns how many others there are.
+/// Deletes the oldest backups in `folder` until `keep` are left. The backup `new` always stays, even if a wrong clock
+/// makes it look old.
+///
+/// `supersedes` says whether `new` contains everything in an older file. If it does not, that file is neither counted
+/// nor deleted. Returns the number of such files.
 pub(super) async fn prune(
     folder: &Path,
     new: &Path,
@@ -93,8 +101,10 @@ pub(super) async fn prune(
     Ok(unrelated)
 }
 
-/// Whether a new backup from `source` has all that is in the file `old`. A backup of another cluster, or of one that has
-/// since been set back, may be the only copy of its orders. So may one that this program cannot read.
+/// Whether the new backup, which came from the replica `source`, contains all orders of the backup file `old`.
+///
+/// The answer is no if `old` belongs to another cluster, has orders that this cluster has lost, or cannot be read. Such
+/// a file may be the only copy of its orders.
 pub(super) async fn supersedes(new: &Manifest, source: &Replica, old: &Path) -> bool {
     let Some(old) = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok()) else { return false };
     old.cluster_id == new.cluster_id

@@ -37,19 +37,20 @@ use crate::{
     output::exit::{CliError, Exit, Failure},
 };
 
-/// After this time, the replicas are not asked again. Long enough for an election.
+/// How long to keep looking for a replica that can make a backup. This is long enough for an election.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Chunks that were received and are not verified yet.
+/// The most chunks that may wait between the download and the thread that verifies them.
 const CHUNKS_WAITING_MAX: usize = 16;
 /// File mode of a backup. It holds every order, so only its owner may read it.
 const PRIVATE: u32 = 0o600;
 
 type Chunk = io::Result<Bytes>;
 
-/// Requests a backup and passes it to `write`, which may block.
+/// Downloads a backup from `replica`, or from any suitable replica if none is named. `write` reads the bytes, verifies
+/// them and stores them. It runs on a thread of its own, so it may block.
 pub(super) async fn take(
     context: &Context,
     replica: Option<ReplicaId>,
@@ -69,7 +70,8 @@ async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Resu
     response.with_context(|| format!("cannot get a backup from replica {id}"))
 }
 
-/// Asks one replica after the other. Each refuses unless it has everything that was acknowledged.
+/// Asks one replica after the other for a backup, until one agrees. A replica refuses unless it has all acknowledged
+/// orders. While the cluster is unavailable, this keeps trying for [`CHOICE_TIMEOUT`].
 async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
     let replicas = Replica::all(config, caller);
     let started = Instant::now();
@@ -100,7 +102,8 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
     }
 }
 
-/// The replicas that are ready: first those that have applied most, but the leader last, because it is busier.
+/// Lists the ready replicas in the order in which to ask them for a backup. Followers come first, beginning with the
+/// one that has applied the most entries. The leader comes last, because it is the busiest.
 fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
     healths.sort_by_key(|health| (health.role == Role::Leader, Reverse(health.applied)));
     healths.iter().filter(|health| health.ready).map(|health| health.id).collect()
@@ -131,7 +134,7 @@ async fn receive(
     writing.await?
 }
 
-/// Reads received chunks.
+/// Lets blocking code read the chunks of a download as one stream of bytes.
 pub(super) struct ChunkReader {
     receiver: mpsc::Receiver<Chunk>,
     current: Bytes,
@@ -149,7 +152,7 @@ impl Read for ChunkReader {
     }
 }
 
-/// Copies everything that is read to a file.
+/// A reader that also writes every byte that it reads from `input` to the file `output`.
 struct Tee<'a, R> {
     input: R,
     output: &'a File,
@@ -165,6 +168,7 @@ impl<R: Read> Read for Tee<'_, R> {
     }
 }
 
+/// Copies a backup to `output`, and verifies its checksums on the way. Blocks.
 fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
     read_archive(Tee { input, output }, &mut NullSink).map_err(|error| match error {
         // No file is read here. The error says whether receiving or writing failed.
@@ -173,7 +177,8 @@ fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
     })
 }
 
-/// Verifies the backup and writes it to standard output. Unlike with other output, a closed pipe is an error. Blocks.
+/// Writes a backup to standard output while verifying it. A closed pipe is an error here, because the reader would have
+/// only a part of the backup. Blocks.
 pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?);
     let verified = copy_verified(input, &output)?;
@@ -183,7 +188,7 @@ pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
     Ok(verified)
 }
 
-/// The unfinished backup. Removed when dropped, unless it was renamed to its final name.
+/// A backup file that is still being written, under a temporary name. Dropping an unfinished draft deletes its file.
 #[derive(Debug)]
 pub(super) struct DraftFile {
     partial: PathBuf,
@@ -193,6 +198,8 @@ pub(super) struct DraftFile {
 }
 
 impl DraftFile {
+    /// Begins a backup that will be named `file`. Until it is complete, `.partial` is appended to that name. Fails if
+    /// `file` exists.
     pub(super) fn begin(file: &Path) -> Result<Self> {
         must_not_exist(file)?;
         let Some(name) = file.file_name() else { bail!("{} is not a file name", file.display()) };
@@ -201,7 +208,8 @@ impl DraftFile {
         Self::begin_as(file, file.with_file_name(name))
     }
 
-    /// `partial` is the name of the backup until it is complete.
+    /// Begins a backup that will be named `file`, and is named `partial` until it is complete. Fails if another command
+    /// is writing to `partial`.
     pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
         let shown = partial.display();
         // Overwrites the rest of an interrupted backup, but not one that is being written.
@@ -227,7 +235,7 @@ impl DraftFile {
         Ok(Self { partial, file: file.to_owned(), output, is_kept: false })
     }
 
-    /// Verifies, writes, syncs and renames the backup. Blocks.
+    /// Writes the backup from `input` while verifying it, syncs it, and gives it its final name. Blocks.
     pub(super) fn fill(mut self, input: impl Read) -> Result<Verified> {
         let verified = copy_verified(input, &self.output)?;
         let shown = self.file.display();

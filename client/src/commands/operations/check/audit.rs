@@ -1,5 +1,5 @@
-//! Checks all orders in one pass: numbers without gaps, unique keys, increasing versions, no acknowledged order lost.
-//! Keeps only hashes of them, so memory does not limit their number.
+//! Checks all orders in one pass: their numbers have no gaps, their keys are unique, the versions of each stock grow,
+//! and no acknowledged order is lost. Of each order, only a hash of its key stays in memory.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,10 +11,12 @@ use bazaar_shop::{IdempotencyKey, StockName};
 
 use crate::{load::record::Records, output::verdicts::Row};
 
+/// The name of the check that order numbers are consecutive.
 pub(super) const NO_GAPS: &str = "order numbers have no gaps";
-/// Most problems that are kept for each check.
+/// Each check remembers at most this many problems.
 const PROBLEMS_MAX: usize = 100;
 
+/// Checks the orders of a cluster. Pass each order to [`Self::take`], from the first on, and then call [`Self::rows`].
 #[derive(Debug, Default)]
 pub struct OrderAudit {
     last_number: u64,
@@ -32,7 +34,8 @@ pub struct OrderAudit {
 }
 
 impl OrderAudit {
-    /// `records` are acknowledged orders that must exist.
+    /// Begins an audit. `records` are the orders that clients saw acknowledged; the audit requires that all of them
+    /// exist.
     pub fn new(records: Records) -> Self {
         Self { records_count: records.len(), records, ..Self::default() }
     }
@@ -51,7 +54,7 @@ impl OrderAudit {
         // The orders of a basket share one key. The replicas' audits verify that they are exactly its lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;
-        // So do the returns of a basket, each for another buy.
+        // The returns of a basket also share one key. Each of them returns a different buy.
         let this_return = order.returns.map(|number| (order.key.clone(), number));
         let continues_return = matches!((&self.last_return, &this_return), (Some(last), Some(this)) if last.0 == this.0 && last.1 != this.1);
         self.last_return = this_return;
@@ -68,6 +71,7 @@ impl OrderAudit {
         }
     }
 
+    /// Checks that an order has a higher version of its stock than all earlier orders of that stock.
     fn check_version(&mut self, order: &OrderView) {
         // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
         let number = order.number;
@@ -82,7 +86,8 @@ impl OrderAudit {
         *highest = version.max(*highest);
     }
 
-    /// The results after the last order. `wanted` is the number of orders that the replicas have.
+    /// Returns the result of each check, after all orders have been taken. `wanted` is the number of orders that the
+    /// replicas have; it is a failure if the audit has seen fewer.
     pub fn rows(&self, wanted: u64) -> Vec<Row> {
         let mut gaps = self.gaps.clone();
         if self.last_number < wanted {
@@ -107,13 +112,15 @@ impl OrderAudit {
     }
 }
 
+/// Adds a problem to the list, unless the list is full.
 fn keep(problems: &mut Vec<String>, problem: impl FnOnce() -> String) {
     if problems.len() < PROBLEMS_MAX {
         problems.push(problem());
     }
 }
 
-/// A set of idempotency keys as 128-bit hashes, because there can be many millions of up to 255 bytes.
+/// A set of idempotency keys. It stores a 128-bit hash of each key, because there can be many millions of keys, each up
+/// to 255 bytes long.
 #[derive(Debug, Default)]
 struct KeySet {
     hashes: HashSet<(u64, u64)>,

@@ -1,5 +1,18 @@
-//! `bazaar check`: compares all copies of the orders and stocks through the public interfaces. Clients may trade
-//! meanwhile, and holds may expire.
+//! `bazaar check`: verifies that all copies of the orders and stocks agree, and that no order is lost or duplicated.
+//!
+//! The replicas, the catalog and the frontend each have a copy of some data. The check reads these copies over HTTP,
+//! and prints one row for each rule, marked `PASS` or `FAIL`:
+//!
+//! - [`replicas`] compares the replicas' order counts and digests, and lets each replica audit its own state.
+//! - [`audit`] checks the sequence of orders.
+//! - [`stocks`] adds up all events to rebuild the stocks, and compares all copies of the stocks.
+//!
+//! The check changes nothing, and clients may trade while it runs. So the copies cannot be read at one instant, and the
+//! check must compare them at the same point in history. For example, replica 1 reports 100 orders and replica 2
+//! reports 103. The check waits until both have at least 103, and then compares their digests up to order 103, whatever
+//! has been traded since.
+//!
+//! Begin reading at the function `check`, which runs the steps in order.
 
 pub mod audit;
 pub mod replicas;
@@ -34,9 +47,10 @@ use crate::{
 
 /// How long to wait until all replicas have applied the same orders, and until all copies of the stocks agree.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A difference that does not change for this long is permanent.
+/// If the copies of the stocks differ and none of them changes for this long, the check stops waiting and fails.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
+/// How long to retry the read of one page, for example during an election.
 const PAGE_RETRY_BUDGET: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
@@ -56,6 +70,7 @@ pub struct CheckArgs {
     pub allow_unreachable: bool,
 }
 
+/// Runs `bazaar check`: prints the result of every check, and fails if one of them has failed.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
     let report = CheckReport::new(rows(context, args.records.as_deref(), args.allow_unreachable).await?);
     context.printer.print(&report);
@@ -92,7 +107,8 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     Ok(foreign.into_iter().chain(rows).collect())
 }
 
-/// Without this, a missing certificate or token would look like a failed check of the data.
+/// Fails if the replicas or the frontend deny access. Otherwise a missing certificate or token would be reported as a
+/// fault in the data.
 async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<()> {
     if !frontend.access().connector().is_on() {
         return Ok(());
@@ -104,12 +120,14 @@ async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<(
     }
 }
 
+/// Reads a file that `bazaar workload --records` has written. Returns its orders and the id of their cluster.
 fn read_records(path: &Path) -> Result<(Records, Option<String>)> {
     let shown = path.display();
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read records {shown}"))?;
     parse_records(&text).with_context(|| format!("invalid records {shown}"))
 }
 
+/// Runs all checks on the replicas that answer, and returns one row for each check.
 async fn check(
     frontend: &Frontend,
     catalog: &Address,
@@ -165,7 +183,8 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
     }
 }
 
-/// Reads the events and orders that exist now. Clients may add new ones faster than they can be read.
+/// Passes all events to `rebuilt`, and their orders to `audit`. Stops once it has seen what existed at the start,
+/// because clients may add events faster than this can read them.
 async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Rebuilt<'_>) -> Result<(), Failure> {
     let newest = retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result?;
     let mut next = Some(0);
@@ -182,6 +201,7 @@ async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Re
     Ok(())
 }
 
+/// Reads the stocks of each replica.
 async fn read_inventories(reachable: &[Replica]) -> Inventories {
     let inventories = reachable.iter().map(async |replica| {
         let inventory = replica.inventory().await.map(|inventory| Inventory {
@@ -193,6 +213,7 @@ async fn read_inventories(reachable: &[Replica]) -> Inventories {
     join_all(inventories).await
 }
 
+/// Reads every copy of the stocks: first those of the catalog and the frontend, then those of the replicas.
 async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
     // A distant or slow catalog gets no lease, but its copy can still be compared.
     let (catalog, frontend) = join(

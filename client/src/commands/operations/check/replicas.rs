@@ -20,6 +20,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// The number of orders of each replica, or why it is unknown.
 pub type OrderCounts = Vec<(ReplicaId, Result<u64>)>;
 
+/// Asks each replica how many orders it has. A damaged replica counts as one that does not answer.
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
         let count = match replica.health().await {
@@ -32,6 +33,7 @@ pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     join_all(counts).await
 }
 
+/// Checks that all replicas have answered. With `allow_unreachable`, one answer is enough.
 pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
     const NAME: &str = "replicas answer";
     let unreachable = |(id, count): &(ReplicaId, Result<u64>)| {
@@ -44,7 +46,7 @@ pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
     if enough { Row::pass(NAME, text) } else { Row::fail(NAME, text) }
 }
 
-/// Compares the digests over the orders up to `number`.
+/// Checks that all replicas have the same digest, which is a hash over the orders up to `number`.
 pub async fn digest_row(replicas: &[Replica], number: u64) -> Row {
     let digests = join_all(replicas.iter().map(async |replica| (replica.id, replica.digest(number).await)));
     compare_digests(number, &digests.await)
@@ -71,7 +73,8 @@ fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failur
     Row::of(NAME, &problems, format!("up to order {number}: {shown}"))
 }
 
-/// Waits until all replicas have at least `most` orders. While clients trade, their numbers are rarely equal.
+/// Checks that every replica reaches at least `most` orders within `timeout`. It does not require equal counts, because
+/// the counts are rarely equal while clients trade.
 pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) -> Row {
     const NAME: &str = "replicas have the same number of orders";
     let deadline = Instant::now() + timeout;

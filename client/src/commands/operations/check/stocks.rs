@@ -1,4 +1,4 @@
-//! Compares the stocks with the feed, and all copies of the stocks with each other.
+//! Checks the stocks in two ways: against the sum of all events, and by comparing all copies with each other.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::output::{counted, verdicts::Row};
 
 const REBUILT: &str = "the events add up to on_hand and held";
 
-/// The stocks of one replica, after so many events.
+/// The stocks of one replica, as they were after its first `events` events.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Inventory {
     pub events: u64,
@@ -25,13 +25,14 @@ pub type Inventories = Vec<(ReplicaId, Result<Inventory, String>)>;
 /// All copies of the stocks. An error says why a copy could not be read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StockCopies {
-    /// Read after the other two, so that one of them has the newest version of each stock.
+    /// The stocks of each replica. They are read last, so that some replica has the newest version of each stock.
     pub replicas: Inventories,
     pub catalog: Result<Vec<StockView>, String>,
     pub frontend: Result<Vec<StockView>, String>,
 }
 
-/// Totals of the events of one stock. 128 bits cannot overflow, whatever a faulty replica returns.
+/// What the events of one stock add up to. The sums have 128 bits, so that even absurd values from a faulty replica
+/// cannot overflow them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Sums {
     on_hand: i128,
@@ -41,7 +42,10 @@ struct Sums {
     version: u64,
 }
 
-/// Rebuilds the stocks from the feed alone, and compares each inventory with them when its last event is reached.
+/// Rebuilds the stocks by adding up the events, and compares the result with the stocks of each replica.
+///
+/// The replicas may have been read at different moments. So each is compared when exactly the events that its inventory
+/// includes have been added.
 pub struct Rebuilt<'a> {
     inventories: &'a Inventories,
     sums: BTreeMap<StockName, Sums>,
@@ -50,17 +54,19 @@ pub struct Rebuilt<'a> {
 }
 
 impl<'a> Rebuilt<'a> {
+    /// Begins with no events. A replica that has no events yet is compared at once.
     pub fn new(inventories: &'a Inventories) -> Self {
         let mut rebuilt = Self { inventories, sums: BTreeMap::new(), last_number: 0, problems: Vec::new() };
         rebuilt.compare();
         rebuilt
     }
 
-    /// The number of the last event that an inventory includes.
+    /// The number of events that must be added before all inventories have been compared.
     pub fn needed(&self) -> u64 {
         self.inventories.iter().filter_map(|(_, it)| Some(it.as_ref().ok()?.events)).max().unwrap_or(0)
     }
 
+    /// Adds the next event to the sums, and compares the inventories that end with this event.
     pub fn take(&mut self, event: &EventView) {
         // One gap makes all later sums wrong, so it is the only one to report.
         if event.number != self.last_number + 1 && self.problems.is_empty() {
@@ -80,6 +86,7 @@ impl<'a> Rebuilt<'a> {
         self.compare();
     }
 
+    /// Compares the sums with each inventory that includes exactly the events added so far.
     fn compare(&mut self) {
         for (id, inventory) in self.inventories {
             if let Ok(inventory) = inventory
@@ -91,6 +98,7 @@ impl<'a> Rebuilt<'a> {
         }
     }
 
+    /// Returns the result of the check, after all events have been added.
     pub fn row(mut self) -> Row {
         let mut stocks = 0;
         for (id, inventory) in self.inventories {
@@ -114,7 +122,7 @@ impl<'a> Rebuilt<'a> {
     }
 }
 
-/// The stocks of a replica that do not match the events.
+/// Describes each stock of an inventory whose values differ from the sums of its events.
 fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
     let unlisted =
         sums.keys().filter(|name| !stocks.contains_key(name)).map(|name| format!("{name} has events but no stock"));
@@ -138,7 +146,7 @@ fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName,
     wrong.chain(unlisted).collect()
 }
 
-/// The newest version of each stock, and a replica that has it.
+/// Finds the newest version of each stock in the inventories, together with a replica that has that version.
 fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &InventoryStock)> {
     let mut newest = BTreeMap::new();
     for (id, inventory) in inventories {
@@ -152,8 +160,11 @@ fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &Invento
     newest
 }
 
-/// Every copy of a stock must equal the newest one. Only if the stock has changed since the `earlier` inventories, a copy
-/// may also have a version in between, because the copies cannot be read at the same instant.
+/// Checks that the replicas, the catalog and the frontend agree on every stock.
+///
+/// The copies cannot be read at the same instant, so a stock may be traded between two reads. `earlier` has the
+/// replicas' stocks from before all these reads. A copy passes if it equals the newest version, equals the one in
+/// `earlier`, or has a version number between those two.
 pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
     let shown = |stock: &InventoryStock| (!stock.removed).then(|| stock.view());
     let replicas = copies.replicas.iter().map(|(id, inventory)| {

@@ -1,4 +1,12 @@
 //! `bazaar cluster`: runs all processes of the configuration on this machine.
+//!
+//! This folder has the subcommands and their output. The mechanics of finding, starting and signalling processes are in
+//! [`crate::local_cluster`]. Begin reading at [`run`], which leads to every subcommand. The longer ones have their own
+//! files: `start`, `secure` for `start --secure`, and `replace`.
+//!
+//! A subcommand that restarts a process checks all that it can before it stops anything. For example, if the
+//! configuration has a typing error, `bazaar cluster restart` reports the error and leaves the cluster running. And if
+//! `start` fails, it stops the processes that it has started, and no others.
 
 mod replace;
 mod secure;
@@ -127,6 +135,7 @@ impl Report for Done {
     }
 }
 
+/// Runs a subcommand of `bazaar cluster`.
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
     let ClusterArgs { cluster, command } = args;
     let print = |done| context.printer.print(&Done { done });
@@ -157,6 +166,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
     }
 }
 
+/// Kills, pauses or otherwise acts on one process, and prints the result. After a fault, it also prints how to undo it.
 async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
@@ -171,13 +181,16 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     Ok(())
 }
 
-/// Works without a valid configuration, and without the data directory.
+/// Stops all processes of the cluster, and returns a message for the user. This works even if the configuration is
+/// invalid or the data directory has been deleted.
 async fn stop(cluster: &LocalCluster) -> Result<String> {
     let folder = &cluster.folder;
     let _lock = if folder.exists()? { Some(folder.lock().await?) } else { None };
     Ok(if folder.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
 }
 
+/// Stops the cluster and deletes its data. Unless `is_confirmed` is set, it asks the user first. Returns a message for
+/// the user.
 async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     let folder = &cluster.folder;
     let data = cluster.data().display();
@@ -205,7 +218,8 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     Ok(format!("deleted the cluster in {data}; start a new one with: {start}"))
 }
 
-/// The message for a cluster that is not running. Mentions another one that the user may mean.
+/// Says that the selected cluster is not running. If a cluster with the same configuration runs in another data
+/// directory, the message names that directory, because the user probably means it.
 fn not_running(cluster: &LocalCluster) -> String {
     let message = format!("no cluster is running in {}", cluster.data().display());
     match running_data(&cluster.context) {
@@ -242,6 +256,7 @@ impl Report for ClusterStatus {
     }
 }
 
+/// Prints whether each process is running, paused, isolated or stopped, followed by the report of `bazaar status`.
 async fn status(cluster: &LocalCluster) -> Result<()> {
     let LocalCluster { context, folder, .. } = cluster;
     let config = context.cluster()?;
@@ -276,7 +291,7 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     verdict
 }
 
-/// Replaces this process with `tail`.
+/// Prints the log of a process by executing `tail` in place of this program. It returns only if that fails.
 fn logs(cluster: &LocalCluster, name: Name, follow: bool) -> Result<()> {
     let log = cluster.folder.log_file(name);
     ensure!(log.exists(), "{name} was never started in {}", cluster.data().display());

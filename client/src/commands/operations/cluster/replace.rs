@@ -19,7 +19,8 @@ use crate::{
     system::is_mount_point,
 };
 
-/// Replaces a replica and prints the new members. If that fails, a running replica keeps running.
+/// Gives a replica an empty data directory, lets it rejoin the cluster, and prints the new members. If a check fails
+/// beforehand, the replica keeps running with its old data.
 pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()> {
     let LocalCluster { context, folder, .. } = cluster;
     let config = context.cluster()?;
@@ -39,7 +40,8 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     cluster.wait_ready(&[name], &config).await
 }
 
-/// Restarts the replica with an empty directory. Keeps the old one, in case it was the wrong replica.
+/// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user has named
+/// the wrong replica.
 async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
     let folder = &cluster.folder;
     let server = cluster.check(&[name], config).await?.remove(0);
@@ -49,7 +51,7 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
         folder.stop(&process).await?;
     }
     let moved = backup.map(FolderMove::run).transpose();
-    // Also if the directory could not be moved: then the replica continues with its old data.
+    // Start the replica even if the move has failed. It then continues with its old data.
     server.launch(folder).await?;
     if let Some(old) = moved? {
         print_note(&format!("moved the old data of {name} to {}; delete it when you no longer need it", old.display()));
@@ -57,6 +59,7 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
     Ok(())
 }
 
+/// Waits until the restarted replica reports that it has no data and is waiting to become a member.
 async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterConfig) -> Result<()> {
     let name = Name::Replica(id);
     let folder = &cluster.folder;
@@ -69,7 +72,7 @@ async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterCon
     Ok(())
 }
 
-/// A data directory that will be moved to an empty directory beside it.
+/// A planned move of a data directory, from its place to a new name beside it, such as `replica-3.replaced-1`.
 #[derive(Debug)]
 struct FolderMove {
     from: PathBuf,

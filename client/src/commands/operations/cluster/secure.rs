@@ -19,11 +19,12 @@ use crate::{
     output::advice::{self, path_word},
 };
 
-/// The command that undoes [`VARIABLES_FILE`].
+/// The shell command that removes the environment variables which the script [`VARIABLES_FILE`] sets.
 pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
 
-/// Creates the folder with an authority and a token, unless it exists. Issues new certificates each time, because the
-/// configuration may have a new replica or host.
+/// Makes sure that `folder` has the credentials of a secure local cluster. The certificate authority and the token are
+/// created only once. The certificates are issued again at every call, because the configuration may have gained a
+/// replica or a host.
 pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
     if !folder.exists() {
         // The folder appears in one step, so that an interrupted start can be repeated.
@@ -54,7 +55,8 @@ pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
     files::replace(&[NewFile::secret(folder.join(VARIABLES_FILE), variables)])
 }
 
-/// Commands that use the credentials. They do not show the token, because this output often ends up in logs.
+/// Tells the user how to load the credentials, with some commands to try. The text does not contain the token, because
+/// this output often ends up in logs.
 pub(super) fn instructions(folder: &Path, frontend: &str, raft_state: &str) -> String {
     let path = path_word(folder);
     let stocks = advice::command("stocks");

@@ -1,4 +1,4 @@
-//! `bazaar cluster start`.
+//! `bazaar cluster start`, and `bazaar cluster restart` for all processes.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -52,7 +52,8 @@ struct StartReport {
     dashboard: Option<String>,
     /// The folder with the certificates and the token of `--secure`.
     credentials: Option<PathBuf>,
-    /// Commands that add the stocks that were added to the stocks file after the first start.
+    /// The stocks file is applied only at the first start. If stocks were added to it later, these commands would list
+    /// them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlisted_stocks: Vec<String>,
 }
@@ -79,7 +80,8 @@ impl Report for StartReport {
     }
 }
 
-/// Starts all processes that are not running, and waits until they are ready. If that fails, stops those that it started.
+/// Starts all processes that are not running, and waits until the cluster is ready. If that fails, it stops the
+/// processes that it has started.
 pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()> {
     let LocalCluster { context, folder } = cluster;
     let config = context.cluster()?;
@@ -163,7 +165,8 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     start(cluster, &args).await
 }
 
-/// Applies `--secure`. It stays on without the flag, so that a forgotten flag does not open the cluster.
+/// Creates or renews the certificates and the token, if the user gave `--secure` now or at an earlier start. A cluster
+/// stays secure, so that forgetting the flag once does not open it to everybody.
 fn prepare_credentials(
     cluster: &LocalCluster,
     config: &ClusterConfig,
@@ -187,7 +190,7 @@ fn prepare_credentials(
     secure::prepare(&cluster.folder.credentials(), config)
 }
 
-/// Says which running processes have an earlier configuration or program.
+/// Prints a note if running processes were started with a configuration or a program that has changed since.
 fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<Name, Running>) -> Result<()> {
     let mut outdated = Vec::new();
     for server in servers {
@@ -206,6 +209,7 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     Ok(())
 }
 
+/// Collects what the user needs to know about a cluster that has just become ready: its leader, URLs and folders.
 async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> Result<StartReport> {
     let LocalCluster { context, folder, .. } = cluster;
     let config = context.cluster()?;
@@ -234,8 +238,8 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
     })
 }
 
-/// The commands for stocks that are in the stocks file but were never listed. Empty if that cannot be found out: the
-/// cluster runs anyway, and the catalog warns about them, too.
+/// Finds stocks that are in the stocks file but were never listed in the cluster, and returns commands that would add
+/// them. Errors give an empty list, because this is only a hint: the catalog logs a warning about these stocks too.
 async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: ReplicaId) -> Vec<String> {
     let folder = context.config_path().parent().map(Path::to_owned).unwrap_or_default();
     let file = std::env::var_os("BAZAAR_CATALOG_STOCKS").map(PathBuf::from);

@@ -8,34 +8,37 @@ use bazaar_protocol::{
 
 use crate::output::exit::Failure;
 
+/// What `bazaar init` should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum InitAction {
-    /// All replicas wait: send them this plan.
+    /// No replica belongs to a cluster yet. Create one with this plan.
     Create(BootstrapPlan),
-    /// A cluster exists.
+    /// A cluster exists already. If its creation was interrupted, complete it.
     Finish {
         cluster_id: String,
-        /// Initial members that have not begun yet.
+        /// The initial members that have stored the plan but have not begun to run it.
         unfinished: Option<Unfinished>,
-        /// Replicas that wait and are not in the cluster's plan, because their data directories are newer.
+        /// Replicas that belong to no cluster and lack this cluster's plan, because they got a new data directory
+        /// later.
         outsiders: Vec<ReplicaId>,
     },
-    /// No replica that answers is a member, but one that is silent may be.
+    /// A replica does not answer, and it might belong to a cluster. Ask again later. The text names that replica.
     Wait(String),
-    /// The catalog or a frontend remembers a cluster. The replicas need a moment to notice when that process stops.
+    /// The replicas are empty, but the catalog or a frontend remembers a cluster, so a new one must not be created. If
+    /// that process has just been stopped, the replicas need a moment to notice it.
     Refuse(String),
-    /// The operator has to decide.
+    /// The replicas contradict each other or the configuration. The text tells the operator what to correct.
     Fail(String),
 }
 
-/// Replicas that stored a plan and did not begin.
+/// The replicas that have stored the plan for a new cluster, but were not yet told to begin with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Unfinished {
     pub(super) plan: BootstrapPlan,
     pub(super) ids: Vec<ReplicaId>,
 }
 
-/// `views` has the response of each replica, in the same order.
+/// Decides what `bazaar init` should do. `views` has the response of each of the `replicas`, in the same order.
 pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> InitAction {
     let answered: Vec<&BootstrapView> = views.iter().flatten().collect();
     for (replica, view) in replicas.iter().zip(views) {
@@ -71,6 +74,7 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
     }
 }
 
+/// Decides what is left to do when at least one replica already belongs to the cluster `cluster_id`.
 fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
     let other = answered.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
     if let Some(other) = other {
@@ -89,7 +93,8 @@ fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
     InitAction::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
 }
 
-/// Continues with a plan that no replica has begun, if all data directories are still the ones that it names.
+/// Handles a plan that an interrupted `bazaar init` has stored, but that no replica has begun. The plan is used again,
+/// unless a replica has since got another data directory or has stored another plan.
 fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
     let fits = |view: &&&BootstrapView| {
         plan.names(view.id, view.incarnation) && view.prepared.as_ref().is_none_or(|prepared| prepared == plan)
@@ -104,7 +109,8 @@ fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
     }
 }
 
-/// Derives the cluster's id from the random incarnations of its members, so that two simultaneous calls choose the same.
+/// Makes the plan for a new cluster. Its id is computed from the replicas' incarnations, the random numbers of their
+/// data directories. So two `bazaar init` commands that run at the same time arrive at the same plan.
 fn new_plan(replicas: &[ReplicaConfig], answered: &[&BootstrapView]) -> BootstrapPlan {
     let id = answered.iter().fold(0_u64, |id, view| id.rotate_left(16) ^ view.incarnation);
     let member = |(replica, view): (&ReplicaConfig, &&BootstrapView)| InitialMember {

@@ -1,5 +1,17 @@
-//! `bazaar init`: creates a cluster from replicas with empty data directories (ADR 0010). It can be repeated at any time,
-//! and never changes an existing cluster, or takes the place of one that the catalog or a frontend remembers (ADR 0027).
+//! `bazaar init`: creates a cluster from replicas with empty data directories (ADR 0010).
+//!
+//! An empty replica cannot tell whether it is new or has lost its disk, so it waits until it is told to form a cluster.
+//! This command asks all replicas for their state, lets `action::choose` decide, and then takes two steps. In
+//! *prepare*, every replica stores the plan: the cluster's id and its members. In *begin*, the replicas start Raft with
+//! that plan.
+//!
+//! The command can be repeated at any time. It never changes an existing cluster. It also refuses to create one while
+//! the catalog or a frontend remembers an earlier cluster, whose stocks would be sold a second time (ADR 0027).
+//!
+//! For example, the command is interrupted after replica 1 has begun. The next run finds that a cluster exists, and
+//! that replicas 2 and 3 have stored its plan. So it only tells these two to begin.
+//!
+//! Begin reading at `choose` in `action.rs`, which does no I/O.
 
 mod action;
 
@@ -29,7 +41,8 @@ use crate::{
 };
 
 const PAUSE: Duration = Duration::from_millis(200);
-/// Within this time, replicas that have just started hear from the catalog and the frontends, and forget stopped ones.
+/// How long the replicas must have been answering before `init` trusts what they say about an earlier cluster. Within
+/// this time, a replica hears from the catalog and the frontends that run, and forgets those that have stopped.
 const WITNESS_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
@@ -69,6 +82,7 @@ impl Report for InitReport {
     }
 }
 
+/// Runs `bazaar init`. It polls the replicas until the cluster exists, the command must refuse, or `--wait-s` is over.
 pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     context.must_match_url().await?;
     let config = context.cluster()?;
@@ -138,7 +152,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     }
 }
 
-/// Returns the reason if it cannot be done yet.
+/// Carries out an action by sending its steps to the replicas. An error says why that is not possible yet.
 async fn run_action(replicas: &[Replica], action: InitAction) -> Result<InitReport> {
     match action {
         InitAction::Create(plan) => {
@@ -159,6 +173,7 @@ async fn run_action(replicas: &[Replica], action: InitAction) -> Result<InitRepo
     }
 }
 
+/// Sends one step of creating a cluster to these replicas in parallel. Fails if any of them does.
 async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<()> {
     let responses = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
     let failed = replicas.iter().zip(responses).find_map(|(replica, response)| Some((replica.id, response.err()?)));

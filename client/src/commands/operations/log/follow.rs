@@ -29,7 +29,8 @@ struct FollowedEntry<'a> {
     entry: &'a EntryView,
 }
 
-/// Runs until standard output is closed. Fails only if no replica responds at the start, or if access is denied.
+/// Prints committed log entries as they appear, until standard output is closed. Fails only if no replica responds at
+/// the start, or if access is denied.
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (mut replica, mut health) = choose(&candidates).await?;
@@ -62,7 +63,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
             }
         }
         (replica, health) = next_replica(&candidates, replica).await;
-        // Indexes of another cluster belong to other entries.
+        // After a restore, the same index means another entry, so the position must be chosen again.
         let Some(now) = &health.cluster_id else { continue };
         let before = cluster.replace(now.clone());
         if let Some(before) = before.filter(|before| before != now) {
@@ -84,7 +85,8 @@ async fn read_new(replica: &Replica, health: &Health, after: u64) -> Result<Vec<
     Ok(entries)
 }
 
-/// Stays with the current replica while it is ready, and otherwise chooses another.
+/// Chooses the replica to read from next, and returns it with its health. The current replica is kept while it is
+/// ready. If no replica answers, this waits until one does.
 async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&'a Replica, Health) {
     let health = current.health().await;
     if let Ok(health) = &health
@@ -114,6 +116,7 @@ async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&
     }
 }
 
+/// Prints a note if `entries` do not directly follow the index `after`, because the replica has purged those between.
 fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
     if let Some(first) = entries.first().filter(|first| first.index > after + 1) {
         let from = after + 1;
@@ -122,6 +125,7 @@ fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
     }
 }
 
+/// Prints one entry. Returns `false` if standard output is closed.
 fn print(printer: Printer, replica: ReplicaId, entry: &EntryView) -> bool {
     print_line(printer.line(&FollowedEntry { replica, entry }, || text::line(entry)))
 }

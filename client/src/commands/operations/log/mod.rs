@@ -1,4 +1,13 @@
-//! `bazaar log`: shows the log of a running or stopped replica.
+//! `bazaar log`: shows the Raft log of a running or stopped replica.
+//!
+//! A replica's log can end with entries that are not committed, and the replica alone may not know what became of them.
+//! So the command also asks the other replicas, and shows a state for each entry. For example, an isolated leader has
+//! appended entry 42 in term 3, while the others have committed a different entry 42 in term 4. The old leader's entry
+//! is shown as `conflicting`.
+//!
+//! Begin reading at [`run`], which chooses between three modes. `show` prints a part of the log once. `follow` keeps
+//! printing, and shows only committed entries. With `--data`, the replica's program reads the files of a stopped
+//! replica. `text` formats the entries for all three.
 
 mod follow;
 mod text;
@@ -32,9 +41,9 @@ use crate::{
     },
 };
 
-/// Most entries in one request.
+/// The most entries that one request asks for.
 const ENTRIES_MAX: u64 = 1_000;
-/// How long to wait for what another replica knows to be committed.
+/// How long to wait for another replica to say which entries it knows to be committed.
 const OPINION_TIMEOUT: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
@@ -82,11 +91,12 @@ struct LogReport {
     entries: Vec<JudgedEntry>,
 }
 
+/// A log entry, together with what has become of it.
 #[derive(Debug, Serialize)]
 struct JudgedEntry {
     #[serde(flatten)]
     entry: EntryView,
-    /// According to all replicas that answer.
+    /// Whether the entry is committed, judged by the logs of all replicas that answer.
     state: EntryState,
 }
 
@@ -135,6 +145,7 @@ impl Report for StoppedLog {
     }
 }
 
+/// Runs `bazaar log`, in the mode that the flags select.
 pub async fn run(context: &Context, args: LogArgs) -> Result<()> {
     match (&args.data, args.follow) {
         (Some(data), _) => show_stopped(context, data, &args).await,
@@ -161,6 +172,7 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
     log.damage.map_or(Ok(()), |damage| Err(anyhow!(damage)))
 }
 
+/// The replicas whose log may be shown: the one that `--node` names, or else all in the configuration.
 fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
@@ -170,6 +182,7 @@ fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>
     })
 }
 
+/// Prints a part of the log of a running replica.
 async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (replica, health) = choose(&candidates).await?;
@@ -182,8 +195,8 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     Ok(())
 }
 
-/// Finds the state of each entry. A follower learns of a commit late, and an isolated leader not at all. So the other
-/// replicas are asked about the entries that this one does not know to be committed.
+/// Finds out whether each entry is committed. The replica that sent the entries may not know: a follower learns of a
+/// commit late, and an isolated leader never does. So this compares the doubtful entries with the logs of all replicas.
 async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
     let mut logs = Vec::new();
     if entries.iter().any(|entry| !entry.committed) {
@@ -217,7 +230,8 @@ async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
     })
 }
 
-/// Prefers the leader, then a replica that is ready, then the one with the newest entries.
+/// Ranks a replica as a source of the log; higher is better. The leader ranks first, then the replicas that are ready,
+/// and among equals the one with the highest commit index.
 fn rank(health: &Health) -> (bool, bool, Option<u64>) {
     (health.role == Role::Leader, health.ready, health.committed)
 }

@@ -5,9 +5,9 @@ use serde_json::Value;
 
 use crate::output::{counted, table, table_text};
 
-/// Most items of an entry that are shown.
+/// The summary of a log entry shows at most this many of its items.
 const ITEMS_SHOWN_MAX: usize = 3;
-/// Most characters of an item of an unknown type.
+/// An item of an unknown type is shown as JSON, cut off after this many characters.
 const ITEM_CHARS_MAX: usize = 80;
 
 pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 5]>, colour: bool) -> String {
@@ -18,11 +18,12 @@ pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 5]>, colour:
     table_text(&lines)
 }
 
-/// The state of an entry as far as its own replica knows.
+/// Whether an entry is committed, judged only by the replica that stores it.
 pub(super) fn own_state(entry: &EntryView) -> EntryState {
     if entry.committed { EntryState::Committed } else { EntryState::Uncommitted }
 }
 
+/// The cells of an entry in the table: index, term, state, kind and content.
 pub(super) fn row(entry: &EntryView, state: EntryState) -> [String; 5] {
     let EntryView { index, term, kind, items, time, .. } = entry;
     let content = match time {
@@ -38,6 +39,7 @@ pub(super) fn line(entry: &EntryView) -> String {
     format!("{index:>9}  {term:>4}  {kind:<10}  {content}")
 }
 
+/// Describes the items of an entry, such as its trades, in one line.
 fn summary(items: &[Value]) -> String {
     match items {
         [] => return "-".into(),
@@ -51,8 +53,8 @@ fn summary(items: &[Value]) -> String {
     format!("{}: {}", counted(items.len() as u64, "item"), shown.join(", "))
 }
 
-/// One item, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. Other items are shown
-/// as JSON, truncated.
+/// Describes one item of an entry, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. An
+/// item of an unknown type is shown as truncated JSON.
 fn item_text(item: &Value) -> String {
     match (item["text"].as_str(), item["account"].as_str()) {
         (Some(text), Some(account)) => format!("{text} for {account}"),
@@ -61,6 +63,7 @@ fn item_text(item: &Value) -> String {
     }
 }
 
+/// Describes a change of the members, or returns `None` if the item is something else.
 fn membership_text(item: &Value) -> Option<String> {
     let voters: Vec<String> = item.get("voters")?.as_array()?.iter().map(ToString::to_string).collect();
     Some(format!("voters {}", voters.join(", ")))

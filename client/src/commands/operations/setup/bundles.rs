@@ -37,6 +37,7 @@ pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
 pub(super) const STOCKS: &str = "stocks.toml";
 
+/// The folder of files that is to be installed on one host.
 #[derive(Debug, Serialize)]
 pub(super) struct Bundle {
     pub(super) id: ReplicaId,
@@ -45,7 +46,7 @@ pub(super) struct Bundle {
     pub(super) dir: PathBuf,
 }
 
-/// The authority and the operator's files, validated.
+/// Everything from which the bundles are made: the certificate authority and the operator's files, all validated.
 pub(super) struct Materials {
     dir: PathBuf,
     issuer: Issuer,
@@ -55,6 +56,7 @@ pub(super) struct Materials {
 }
 
 impl Materials {
+    /// Reads and validates the authority's key and the operator's bundle in `dir`.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = |name| dir.join(OPERATOR).join(name);
         let shown = |name| path(name).display().to_string();
@@ -79,6 +81,7 @@ impl Materials {
         self.config.replicas.iter().map(|replica| replica.service.host())
     }
 
+    /// Checks that each replica has a valid host of its own, and that the catalog runs on one of these hosts.
     fn check_hosts(&self) -> Result<()> {
         for ReplicaConfig { id, service, peers, admin } in &self.config.replicas {
             let host = service.host();
@@ -95,6 +98,7 @@ impl Materials {
         Ok(())
     }
 
+    /// Checks the public host names and the allowed networks in `operator.toml`.
     fn check_operator(&self) -> Result<()> {
         for (address, public) in &self.operator.public {
             ensure!(self.hosts().any(|host| host == address), "public: expected a replica's host, got {address}");
@@ -107,8 +111,8 @@ impl Materials {
         Ok(())
     }
 
-    /// Writes the bundles of all hosts and of the monitor, and the operator's certificate. Existing keys stay, unless
-    /// `new_keys`.
+    /// Writes the bundles of all hosts and of the monitor, and renews the operator's certificate. Existing private keys
+    /// are kept, unless `new_keys` is set. Returns the bundles of the hosts.
     pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
         self.new_keys = new_keys;
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
@@ -129,6 +133,8 @@ impl Materials {
         Ok(bundles)
     }
 
+    /// Prepares the files of one host: configuration, install script, and a certificate for each of its processes. It
+    /// also deletes the catalog's credentials from the bundle of a host that no longer runs the catalog.
     fn host_files(&self, replica: &ReplicaConfig, bundle: &Bundle) -> Result<Vec<NewFile>> {
         let dir = &bundle.dir;
         let copy = |name: &str| self.copy(name, dir);
@@ -162,12 +168,13 @@ impl Materials {
         Ok(files)
     }
 
-    /// One of the operator's files, for another bundle.
+    /// Prepares a copy of the file `name` of the operator's bundle, to be written into the folder `bundle`.
     fn copy(&self, name: &str, bundle: &Path) -> Result<NewFile> {
         read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(bundle.join(name), text))
     }
 
-    /// A new certificate, and a key if the bundle has none yet.
+    /// Prepares a new certificate for `identity`, valid for these `hosts`. It also prepares a new private key, if the
+    /// bundle has none or all keys are being replaced.
     fn credentials(&self, bundle: &Path, identity: Identity, hosts: &[&str]) -> Result<Vec<NewFile>> {
         let path = bundle.join(format!("certs/{identity}.key"));
         let mut files = Vec::new();
@@ -183,6 +190,8 @@ impl Materials {
         Ok(files)
     }
 
+    /// The text of `listen.environment`, whose variables make the replica and the catalog listen on the wildcard
+    /// address `any`.
     fn listen_environment(&self, replica: &ReplicaConfig, any: &str) -> String {
         let mut text =
             "# Listen on all addresses: the host's name may resolve to loopback here, or to the address of a NAT.\n"
@@ -198,6 +207,7 @@ impl Materials {
         text
     }
 
+    /// Fills in the template `install.sh` for the host of this replica.
     fn install_script(&self, replica: &ReplicaConfig, has_catalog: bool) -> String {
         let ClusterConfig { frontend, catalog, .. } = &self.config;
         let ports = [&replica.service, &replica.peers, &replica.admin, &catalog.service].map(|address| address.port());
@@ -213,8 +223,8 @@ impl Materials {
     }
 }
 
-/// The listen address that accepts connections to all of these hosts. A name may resolve to either IP version, and on
-/// Linux `[::]` accepts both.
+/// Chooses the wildcard address on which to listen. If all `hosts` are IPv4 addresses, that is `0.0.0.0`. Otherwise it
+/// is `[::]`, because a name may resolve to either IP version, and on Linux `[::]` accepts both.
 pub(super) fn wildcard<'a>(hosts: impl IntoIterator<Item = &'a str>) -> &'static str {
     if hosts.into_iter().all(|host| host.parse::<Ipv4Addr>().is_ok()) { "0.0.0.0" } else { "[::]" }
 }

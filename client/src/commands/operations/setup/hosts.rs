@@ -4,12 +4,12 @@ use std::{net::IpAddr, str::FromStr};
 
 use rustls::pki_types::DnsName;
 
-/// `ADDRESS` or `ADDRESS=PUBLIC`.
+/// A host as the user names it on the command line: `ADDRESS` or `ADDRESS=PUBLIC`.
 #[derive(Debug, Clone)]
 pub(super) struct Host {
-    /// How the other hosts reach it.
+    /// The name or address under which the other hosts reach this host.
     pub(super) address: String,
-    /// How clients and operators reach it, if that differs.
+    /// The name or address under which clients and operators reach this host, if that is a different one.
     pub(super) public: Option<String>,
 }
 
@@ -24,7 +24,8 @@ impl FromStr for Host {
     }
 }
 
-/// Returns a name in lower case, or an IP address in its shortest form and without brackets.
+/// Validates a host and normalizes it: a name is put into lower case, and an IP address into its shortest form, without
+/// brackets.
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
@@ -36,7 +37,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
     }
 }
 
-/// Accepts an IP address with an optional prefix length.
+/// Validates and normalizes an IP address or a network, such as `10.0.0.9` or `10.0.0.0/24`.
 pub(super) fn parse_network(text: &str) -> Result<String, String> {
     let invalid = || format!("expected an IP address or a network, such as 10.0.0.0/24, got '{text}'");
     let (ip, bits) = text.split_once('/').map_or((text, None), |(ip, bits)| (ip, Some(bits)));

@@ -1,8 +1,21 @@
-//! `bazaar setup`: the files of a cluster on several machines, as one bundle for each host, one for the operator, and one
-//! for monitoring.
+//! `bazaar setup`: writes all files that a cluster on several machines needs.
 //!
-//! The first run creates the authority and the operator's bundle, which the operator may edit afterwards. Every run
-//! derives the other bundles from these two.
+//! Every host needs the same configuration, but only its own private keys. So the command writes one folder, called a
+//! *bundle*, for each recipient. For example, `bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3` creates:
+//!
+//! ```text
+//! bundles/operator/   cluster.toml, the tokens and stocks, and the operator's credentials
+//! bundles/host-1/     copies of the configuration, this host's certificates, and an install script
+//! bundles/host-2/     the same for the second host, and so on
+//! bundles/monitor/    a certificate for Prometheus
+//! ```
+//!
+//! The first run creates the certificate authority and the operator's bundle, which the operator may edit afterwards.
+//! Every run derives the other bundles from these two. The authority's key is in no bundle, so no host can issue
+//! certificates.
+//!
+//! Begin reading at the function `setup`. `bundles.rs` derives the bundles, and `hosts.rs` validates the names of
+//! hosts.
 
 mod bundles;
 mod hosts;
@@ -78,12 +91,15 @@ pub struct SetupArgs {
     rotate: Option<Step>,
 }
 
+/// Runs `bazaar setup`, and prints how to install the bundles.
 pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
     context.printer.print(&setup(args)?);
     args.rotate.map(Step::advice).into_iter().for_each(crate::output::terminal::print_note);
     Ok(())
 }
 
+/// Creates the operator's bundle if it is new, takes a step of a key rotation if one is requested, and then writes all
+/// other bundles.
 fn setup(args: &SetupArgs) -> Result<SetupReport> {
     let config = args.dir.join(OPERATOR).join(CONFIG);
     let is_new = !args.hosts.is_empty();
@@ -111,7 +127,8 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
 }
 
-/// Whether the operator's files are what these arguments would create.
+/// Whether the user has repeated the first `bazaar setup`: the operator's existing files are exactly what these
+/// arguments would create.
 fn is_repetition(args: &SetupArgs, config: &Path) -> bool {
     let token = OperatorConfig::beside(config).ok().flatten().and_then(|operator| operator.token);
     let has = |file: &Path, text: String| std::fs::read_to_string(file).is_ok_and(|found| found == text);
@@ -147,6 +164,7 @@ fn create(args: &SetupArgs) -> Result<()> {
     files::create(&args.dir, &files)
 }
 
+/// The text of `cluster.toml` for these hosts. Each host gets a replica, and the first also gets the catalog.
 fn cluster_toml(hosts: &[Host]) -> String {
     let all = hosts.iter().flat_map(|host| [&host.address].into_iter().chain(&host.public));
     let any = bundles::wildcard(all.map(String::as_str));
@@ -165,6 +183,7 @@ fn cluster_toml(hosts: &[Host]) -> String {
     text
 }
 
+/// The text of `operator.toml`, with the operator's token, the allowed networks and the public names of the hosts.
 fn operator_toml(args: &SetupArgs, token: &str) -> String {
     let mut text = format!("# 'bazaar' reads this file together with cluster.toml.\ntoken = \"{token}\"\n");
     if !args.allow.is_empty() {
@@ -215,6 +234,7 @@ impl Report for SetupReport {
     }
 }
 
+/// Quotes a path so that the user can paste it into a shell.
 fn quoted(path: &Path) -> String {
     bazaar_protocol::text::shell_word(&path.to_string_lossy())
 }

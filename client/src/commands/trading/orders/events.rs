@@ -1,4 +1,4 @@
-//! `bazaar orders --events`.
+//! `bazaar orders --events`: lists all changes of the shop, including holds and changes of stocks.
 
 use anyhow::Result;
 use bazaar_protocol::{
@@ -16,7 +16,7 @@ use crate::{
     output::{Report, or_dash, table, table_text},
 };
 
-/// A hold can be about thousands of stocks.
+/// The summary of an event names at most this many stocks. One hold can concern thousands.
 const CHANGES_SHOWN_MAX: usize = 3;
 
 #[derive(Serialize)]
@@ -26,6 +26,7 @@ struct EventsReport {
     cluster_id: Option<String>,
 }
 
+/// Reads the events that match `args`, page by page up to the limit, and prints them as a table.
 pub(super) async fn list(
     context: &Context,
     frontend: &Frontend,
@@ -74,13 +75,14 @@ impl Report for EventsReport {
     }
 }
 
-/// For `--follow`.
+/// Formats an event as one line of `bazaar orders --events --follow`.
 pub(super) fn line(event: &EventView) -> String {
     let basket = event.basket.map_or_else(String::new, |id| format!("  basket {id}"));
     format!("{:>9}  {}  {:<14}  {}{basket}", event.number, event.time, event.kind.as_str(), summary(event))
 }
 
-/// The changes of units, and what else an event has set.
+/// Describes an event in one line: how it has changed the quantities, followed by details such as a new price or a
+/// hold's deadline.
 fn summary(event: &EventView) -> String {
     let details = match (&event.stock, &event.order, event.kind) {
         (Some(stock), ..) if stock.removed => " (removed)".into(),
@@ -92,7 +94,7 @@ fn summary(event: &EventView) -> String {
     changes_text(&event.changes) + &details
 }
 
-/// Such as `lamp on hand -2, mug held +1`.
+/// Describes changes of quantities, for example as `lamp on hand -2, mug held +1`.
 fn changes_text(changes: &[UnitChange]) -> String {
     let amount = |what, units: i64| if units == 0 { String::new() } else { format!(" {what} {units:+}") };
     let text = |change: &UnitChange| {

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Reconnects if the stream is silent for this long. The server sends comments more often.
+/// The command reconnects if it receives nothing for this long. A healthy server sends keep-alive comments more often.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// Wait before the first attempt to reconnect. Doubles with every failure.
 const WAIT_FIRST: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ enum End {
     Done,
 }
 
-/// Runs until standard output is closed, `--limit` is reached, or a signal arrives.
+/// Prints orders or events as they happen, until standard output is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
     let cursor = match args.after.clone() {
@@ -57,18 +57,20 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let mut stream =
         StreamPrinter { args, printer: context.printer, cursor, has_gaps, count: 0, is_output_closed: false };
     let result = until_interrupted(follow(frontend, &mut stream)).await;
-    // If the output is closed, nobody knows which order was the last one that its stream has seen.
+    // If standard output was closed, we cannot know which order its reader saw last, so we suggest no cursor.
     if result.is_ok() && context.printer.format == Format::Table && !stream.is_output_closed {
         print_note(&format!("continue with --after {}", stream.cursor));
     }
     result
 }
 
+/// The word for the items of the stream, for messages and URLs.
 fn noun(args: &OrdersArgs) -> &'static str {
     if args.events { "event" } else { "order" }
 }
 
-/// A stream begins with its cursor.
+/// Finds the number of the newest event. A stream without a cursor first says where it starts, so this opens one and
+/// reads only that position.
 async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
     let mut response = frontend.stream("events", None, None).await?;
     let mut parser = Parser::default();
@@ -81,6 +83,8 @@ async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
     Err(Failure::Broken("the stream ended before it began".into()))
 }
 
+/// Reads the stream, and reconnects with growing pauses whenever the connection is lost. If the very first connection
+/// fails, the command fails, because the URL may be wrong.
 async fn follow(frontend: &Frontend, stream: &mut StreamPrinter<'_>) -> Result<()> {
     let mut wait = WAIT_FIRST;
     let mut was_connected = false;
@@ -104,13 +108,16 @@ async fn follow(frontend: &Frontend, stream: &mut StreamPrinter<'_>) -> Result<(
     }
 }
 
+/// Why a stream could not be read.
 enum Problem {
+    /// The request that opens the stream has failed.
     Request(Failure),
     /// The server sent invalid events.
     Stream(anyhow::Error),
 }
 
-/// Reads one connection to its end.
+/// Opens the stream at the current cursor, and prints its items until the connection ends or the command is done. Sets
+/// `was_connected` as soon as the stream is open.
 async fn one_stream(
     frontend: &Frontend,
     stream: &mut StreamPrinter<'_>,
@@ -150,24 +157,26 @@ struct Reset {
 struct Followed<'a, T> {
     #[serde(flatten)]
     item: &'a T,
-    /// The value for `--after` that continues after it.
+    /// The value to pass to `--after` in order to continue after this item.
     cursor: String,
 }
 
+/// Prints the items of a stream, and remembers how far it has come, so that a new connection can continue there.
 struct StreamPrinter<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
-    /// The last order in the stream, after which it is resumed.
+    /// The last order or event that was received. A new connection continues after it.
     cursor: ClusterNumber,
-    /// Whether the frontend leaves out the orders of other accounts.
+    /// Whether numbers may be missing, because the frontend leaves out the orders of other accounts.
     has_gaps: bool,
     is_output_closed: bool,
-    /// The number of printed orders.
+    /// The number of orders or events printed so far.
     count: u64,
 }
 
 impl StreamPrinter<'_> {
-    /// Prints the order of an event. Returns whether that was the last one to print.
+    /// Handles one message of the stream, and prints its order or event if that matches the filter. Returns `true` if
+    /// the command is done.
     fn take(&mut self, event: &SseMessage) -> Result<bool> {
         if let Some(Ok(ClusterNumber { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
             self.cursor.cluster = Some(cluster);
@@ -194,6 +203,8 @@ impl StreamPrinter<'_> {
         }
     }
 
+    /// Moves the cursor to `number`, and prints `wanted` unless the filter has made it `None`. Fails if the stream has
+    /// repeated or skipped a number. Returns `true` if `--limit` is reached or standard output is closed.
     fn advance<T: Serialize>(&mut self, number: u64, wanted: Option<&T>, line: fn(&T) -> String) -> Result<bool> {
         let last = self.cursor.number;
         if number <= last || (!self.has_gaps && number != last + 1) {
@@ -209,6 +220,7 @@ impl StreamPrinter<'_> {
     }
 }
 
+/// Formats an order as one line of `bazaar orders --follow`.
 fn line(order: &OrderView) -> String {
     let OrderView { number, name, side, quantity, price, stock_version, key, .. } = order;
     let details: String =

@@ -1,4 +1,10 @@
-//! `bazaar order` and `bazaar orders`.
+//! `bazaar order` and `bazaar orders`: show one order, list orders or events, or follow new ones.
+//!
+//! This file shows and lists orders. `events` lists the events, and `follow` reads the frontend's stream.
+//!
+//! Order numbers are unique only within one cluster: after a restore from a backup, the same number can be issued
+//! again. So a position is written as `NUMBER@CLUSTER`. For example, `--follow` ends with `continue with --after
+//! 41@CLUSTER`. A later run with that value prints order 42 next, or notices that another cluster answers.
 
 mod events;
 mod follow;
@@ -90,7 +96,7 @@ impl Report for OrderView {
     }
 }
 
-/// The fields that most orders lack.
+/// The optional fields of an order, each with its name and, if the order has that field, its value.
 fn details(order: &OrderView) -> [(&'static str, Option<String>); 4] {
     [
         ("account", order.account.as_ref().map(ToString::to_string)),
@@ -100,6 +106,7 @@ fn details(order: &OrderView) -> [(&'static str, Option<String>); 4] {
     ]
 }
 
+/// Formats orders as a table. The columns for accounts, baskets and returns appear only if some order needs them.
 fn orders_table(orders: &[OrderView], colour: bool) -> String {
     let mut header = vec!["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY"];
     let has_details = orders.iter().flat_map(details).any(|(_, value)| value.is_some());
@@ -149,7 +156,7 @@ impl Report for OrdersReport {
     }
 }
 
-/// `bazaar order`.
+/// Runs `bazaar order`: shows the order with a given number, or the outcome of the request with a given key.
 pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     let frontend = &context.frontend;
     let response = match (&args.key, args.number) {
@@ -172,7 +179,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     Ok(())
 }
 
-/// `bazaar orders`.
+/// Runs `bazaar orders`: lists orders or events, or follows new ones.
 pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     if args.follow {
         return follow::run(context, &args).await;

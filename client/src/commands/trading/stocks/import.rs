@@ -1,4 +1,7 @@
-//! `bazaar stocks import`.
+//! `bazaar stocks import`: adds or updates stocks from a CSV or TOML file.
+//!
+//! The command first compares the whole file with the existing stocks and plans the changes. It sends them only if none
+//! would be rejected.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -80,34 +83,36 @@ pub(super) struct ImportArgs {
     reference: Option<Reference>,
 }
 
-/// The leader combines changes that arrive together.
+/// How many changes are sent in parallel. The leader combines changes that arrive together, so this is much faster than
+/// sending them one by one.
 const CHANGES_AT_ONCE: usize = 64;
 /// How long to retry one change, for example during an election.
 const RETRY_BUDGET: Duration = Duration::from_secs(30);
-/// Most names in one line.
+/// A line of the report names at most this many stocks.
 const NAMES_SHOWN_MAX: usize = 10;
 
+/// What an import has done to each stock of the file, or with `--dry-run` would do.
 #[derive(Debug, Default, Serialize)]
 struct ImportReport {
     dry_run: bool,
     added: Vec<StockName>,
-    /// The old and the new values of each stock.
+    /// For each updated stock, its changes, such as `price 9.99 -> 10.49`.
     updated: BTreeMap<StockName, Vec<String>>,
-    /// How many more units of each stock are held than exist.
+    /// For each stock with more units held than on hand, the difference.
     shortfalls: BTreeMap<StockName, u64>,
-    /// The reason for each stock.
+    /// For each stock that could not be imported, the reason.
     rejected: BTreeMap<StockName, String>,
-    /// The other stocks that existed before.
+    /// The stocks of the file that already existed and were not changed.
     unchanged: Vec<StockName>,
-    /// Those of them that have another price in the file.
+    /// The unchanged stocks for which the file has a different price.
     other_prices: Vec<OtherPrice>,
-    /// Those that have another quantity in the file.
+    /// The unchanged stocks for which the file has a different quantity.
     other_quantities: Vec<StockName>,
-    /// Those that have another `max_quantity` in the file.
+    /// The unchanged stocks for which the file has a different `max_quantity`.
     unapplied_max_quantities: Vec<StockName>,
-    /// Those that have other `sellers` or another `max_per_account` in the file.
+    /// The unchanged stocks for which the file has different `sellers` or a different `max_per_account`.
     other_rules: Vec<StockName>,
-    /// What was ignored or interpreted in the file.
+    /// Remarks about the file, such as the columns that were ignored.
     notes: Vec<String>,
 }
 
@@ -145,6 +150,7 @@ impl Report for ImportReport {
     }
 }
 
+/// Counts the stocks and names the first few, for example as `2 stocks (lamp, mug)`.
 fn named(stocks: &[StockName]) -> String {
     let mut names: Vec<String> = stocks.iter().take(NAMES_SHOWN_MAX).map(ToString::to_string).collect();
     if stocks.len() > NAMES_SHOWN_MAX {
@@ -153,7 +159,7 @@ fn named(stocks: &[StockName]) -> String {
     format!("{} ({})", counted(stocks.len() as u64, "stock"), names.join(", "))
 }
 
-/// Parses a value of `--column`.
+/// Parses a value of `--column`, such as `name=SKU`, into the field and the CSV column that has it.
 fn parse_column(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some(("on_hand", column)) => Ok(("quantity".into(), column.into())),
@@ -162,6 +168,8 @@ fn parse_column(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Runs `bazaar stocks import`: reads the file, plans a change for each row, and sends the changes unless this is a dry
+/// run.
 pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     let file = &args.file;
     let shown = args.file.display();
@@ -211,7 +219,8 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
 }
 
 impl ImportReport {
-    /// Returns the change that a row needs, if any, and records it. Fails if the change would be rejected.
+    /// Compares a row of the file with the `existing` stock of that name, and records the result in this report.
+    /// Returns the change to send, or `None` if none is needed. Fails if the cluster would reject the change.
     fn plan(&mut self, row: &Row, existing: Option<&StockView>, purpose: Purpose) -> Result<Option<Listing>> {
         let key = fresh_key();
         let name = row.name;
@@ -223,7 +232,7 @@ impl ImportReport {
         };
         let StockView { price, on_hand, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
         let count = match row.values.quantity {
-            // A plain count would undo the trades since the read.
+            // Name the version that was read, so that the new count does not undo trades made since then.
             Some(QuantityChange::Count { on_hand: counted, .. }) if counted != on_hand => {
                 Some(QuantityChange::Count { on_hand: counted, since: Some(Since { version, on_hand }) })
             }
@@ -257,7 +266,8 @@ impl ImportReport {
         Ok(Some(listing))
     }
 
-    /// Sends the planned changes, and corrects the report for stocks that have changed since the plan.
+    /// Sends the planned changes. If somebody else has changed a stock since the plan was made, its change may be
+    /// rejected; the report is then corrected. Any other failure ends the import.
     async fn apply(
         &mut self,
         caller: &Caller,
@@ -311,7 +321,7 @@ impl ImportReport {
     }
 }
 
-/// One text such as `price 9.99 -> 10.49` for each value that differs.
+/// Describes each value that differs between two states of a stock, for example as `price 9.99 -> 10.49`.
 fn differences(old: &Stock, new: &Stock) -> Vec<String> {
     let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
     let values = |stock: &Stock| {

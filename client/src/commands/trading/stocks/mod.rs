@@ -1,4 +1,8 @@
 //! `bazaar stocks`: lists the stocks, and changes them.
+//!
+//! [`run`] turns each subcommand into one change with an idempotency key, and `import` makes many changes from a file.
+//! A change can take two ways into the log. A user whose token has the scope `manage` sends it to the frontend. An
+//! operator sends it to the catalog, which also works while no frontend runs. `ChangeTarget` chooses the way.
 
 mod import;
 
@@ -166,7 +170,8 @@ enum StocksCommand {
     Import(import::ImportArgs),
 }
 
-/// Without this alias, clap would take `Option<Option<u64>>` for a flag whose value can be left out.
+/// An upper limit, or `None` for no limit. The alias hides the inner `Option` from clap, which would take
+/// `Option<Option<u64>>` for a flag whose value can be left out.
 type Maximum = Option<u64>;
 
 #[derive(Debug, Args)]
@@ -212,6 +217,7 @@ impl Report for StocksReport {
     }
 }
 
+/// Formats stocks as a table, with one row for each.
 pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, colour: bool) -> String {
     let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION", "HELD", "ON HAND", "RULES"], colour);
     for stock in stocks {
@@ -247,10 +253,12 @@ impl Report for ChangeReport {
     }
 }
 
+/// Warns that the holds of a stock have reserved `shortfall` more units than are on hand.
 fn shortfall_text(name: StockName, shortfall: u64) -> String {
     format!("{name} has a shortfall of {shortfall}: more is held than exists, and the first to confirm get the units")
 }
 
+/// Runs a subcommand of `bazaar stocks`. Except for `list` and `import`, each sends one change and prints its result.
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     let mut cluster = None;
     let mut conditional = |name, values, UpdateArgs { if_version, key }| {
@@ -323,6 +331,8 @@ async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
     Ok(())
 }
 
+/// Reads all stocks, or those whose names begin with `prefix`. The result always comes from one response, so it shows
+/// one moment.
 async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<StockView>, Failure> {
     let Some(prefix) = prefix else { return frontend.stocks().await };
     let page = StockPage { after: None, limit: PAGE_STOCKS_MAX, prefix };
@@ -330,19 +340,21 @@ async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<
     if first.next_after.flatten().is_none() {
         return Ok(first.data);
     }
-    // Several pages have different log indexes, so together they could show half a basket.
+    // Each page would be read at a different moment, so several pages could show half of a basket. Read all stocks at
+    // once, and filter them here.
     Ok(frontend.stocks().await?.into_iter().filter(|stock| stock.name.as_str().starts_with(&page.prefix)).collect())
 }
 
-/// The process that gets the changes. A key means the same request to both.
+/// The process to which changes of stocks are sent: the frontend or the catalog. An idempotency key means the same
+/// request to both, so a retry may go to either.
 struct ChangeTarget {
     url: String,
-    /// Describes a failure of the process at a URL.
+    /// Turns a failed request to this process into a message for the user. Its first argument is the URL.
     explain: fn(&str, &Failure) -> String,
 }
 
 impl ChangeTarget {
-    /// The frontend if the token has the scope `manage`, and otherwise the catalog.
+    /// Chooses the frontend if the user gave a token with the scope `manage`, and otherwise the catalog.
     async fn find(context: &Context) -> Result<Self> {
         context.must_name_cluster()?;
         let frontend = &context.frontend;
@@ -350,7 +362,8 @@ impl ChangeTarget {
         if access.authorization().is_some() && !access.has_bundle_token() {
             match context.wait_for(frontend.may_manage()).await {
                 Ok(true) => return Ok(Self { url: frontend.url().into(), explain: sentence }),
-                // An operator can change stocks while no frontend runs.
+                // Without a configuration, the catalog's address is unknown. With one, go on to the catalog, so that an
+                // operator can change stocks while no frontend runs.
                 Err(failure) if context.cluster().is_err() => return Err(explained(frontend, &failure)),
                 _ => {}
             }
@@ -360,6 +373,7 @@ impl ChangeTarget {
     }
 }
 
+/// Says why a request to the catalog at `url` has failed, and what to do next.
 fn catalog_sentence(url: &str, failure: &Failure) -> String {
     match failure {
         Failure::Refused => format!("cannot connect to the catalog at {url}; see 'bazaar status', or check --config"),
