@@ -1,4 +1,7 @@
-//! `measure`: the driver of `scripts/measure/bench`.
+//! `measure`: the program behind `scripts/measure/bench`.
+//!
+//! It parses the arguments and runs the measurements, which `lib.rs` introduces. After Ctrl-C or another signal, it
+//! stops all processes that the run has started.
 
 use std::process::ExitCode;
 

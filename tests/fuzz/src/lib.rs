@@ -1,5 +1,12 @@
-//! Fuzz targets: each checks arbitrary bytes as a peer's message, a file or a sequence of commands.
-//! `scripts/check/fuzz` runs them, and a test replays their corpus (docs/internals/reliability.md).
+//! Fuzz targets: functions that feed arbitrary bytes to our code, and panic if they find a bug.
+//!
+//! A target treats its bytes as a peer's message, as a file, or as a sequence of commands. For example, the target of
+//! the state machine turns them into log entries, applies those, and compares the result with a simple model. Each
+//! target comes with valid inputs, its *seeds*, from which the fuzzer starts.
+//!
+//! `scripts/check/fuzz` runs the targets with libFuzzer. An ordinary test replays the inputs that are kept in
+//! `tests/fuzz/corpus`. Begin reading at [`Target`] and the list [`TARGETS`]; `docs/internals/reliability.md` has the
+//! results.
 
 mod backups;
 mod catalog_messages;

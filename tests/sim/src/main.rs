@@ -1,4 +1,8 @@
 //! The command line of the simulation; see `scripts/check/simulate --help`.
+//!
+//! It runs many seeds in parallel. Each seed determines one run of a whole cluster, with its faults. To examine a
+//! failure, `--seed N` repeats that run, prints its faults, and keeps its logs and data. `lib.rs` explains how the
+//! simulation works.
 
 use std::{
     env, fs,

@@ -1,5 +1,9 @@
-//! What the tests of single services share with those of clusters. It depends on none of the programs, so a change to
-//! one service does not compile the others.
+//! Helpers that both the tests of single services and the tests of whole clusters use.
+//!
+//! - [`wait_until`] polls for a condition, so that no test has to sleep for a fixed time.
+//! - [`openapi`] checks that a response matches the OpenAPI description of its listener.
+//!
+//! This crate depends on none of the programs, so testing one service does not compile the others.
 
 pub mod openapi;
 pub mod wait;

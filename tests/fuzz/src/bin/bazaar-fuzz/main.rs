@@ -1,4 +1,7 @@
-//! Runs one fuzz target with libFuzzer, and limits its memory. `scripts/check/fuzz` builds and starts this program.
+//! Runs one fuzz target with libFuzzer. `scripts/check/fuzz` builds and starts this program.
+//!
+//! The environment variable `BAZAAR_FUZZ_TARGET` names the target. Besides the target's own checks, this program limits
+//! the memory that a decoder may use for an input, so that a short message cannot cause a huge allocation.
 
 #![no_main]
 
