@@ -23,6 +23,7 @@ use crate::{
 #[derive(Debug, Clone, Default, Args)]
 pub struct AccessArgs {
     /// CA certificate to trust, in PEM format [default: the one in [tls] of the configuration].
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<String>,
     /// Client certificate for internal listeners [default: the operator's certificate].

@@ -47,6 +47,7 @@ pub mod internal;
 pub mod limits;
 pub mod monotonic_time;
 pub mod query;
+mod replica_id;
 pub mod status;
 pub mod text;
 
@@ -55,7 +56,5 @@ pub use crate::{
     config::address::Address,
     error::{ApiError, CommitStatus, ErrorKind},
     monotonic_time::MonotonicTime,
+    replica_id::ReplicaId,
 };
-
-/// The id of an order replica, as in the configuration. Ids start at 1.
-pub type ReplicaId = u64;

@@ -1,4 +1,4 @@
-//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`DraftDir`]).
+//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps (`DraftDir`).
 //!
 //! They are created in a subdirectory and moved into place at the end, so that the target can be a mounted disk.
 

@@ -1,6 +1,6 @@
 //! Verifies baskets, holds, returns and positions against the orders, for `bazaar check`.
 //!
-//! Every [`Subject`], such as the held quantity of a stock, has a stored value, and a value that other rows imply. The
+//! Every `Subject`, such as the held quantity of a stock, has a stored value, and a value that other rows imply. The
 //! two must be equal. Keeping both for millions of accounts would take too much memory. So a first pass hashes each
 //! subject to one of a fixed number of buckets, and adds the difference of its values, times a random factor, to that
 //! bucket. Only if a bucket is not zero does a second pass collect its subjects to name the wrong ones. Both passes

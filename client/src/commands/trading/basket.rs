@@ -108,6 +108,7 @@ enum BasketCommand {
 #[derive(Debug, Args)]
 struct NewArgs {
     /// Three words for each line: buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE].
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(value_name = "LINE", required_unless_present = "file", conflicts_with = "file")]
     words: Vec<String>,
     /// Read the lines from a text file, or with '-' from standard input. Names need no quotes there.
