@@ -102,13 +102,13 @@ fn page(command: &Command) -> Result<(String, String)> {
     Ok((format!("{name}.1"), String::from_utf8(text)?))
 }
 
-/// Writes the pages of a command and its subcommands. Returns their file names.
+/// Writes the pages of a command and its subcommands, except hidden ones. Returns their file names.
 pub(crate) fn write_pages(command: &Command, dir: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(dir)?;
     let (name, text) = page(command)?;
     fs::write(dir.join(&name), text)?;
     let mut names = vec![name];
-    for subcommand in command.get_subcommands() {
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
         names.extend(write_pages(subcommand, dir)?);
     }
     Ok(names)

@@ -40,9 +40,11 @@ use crate::{
 /// The number of threads in the async runtime of most commands.
 const WORKER_THREADS: usize = 2;
 
-/// The headings in `bazaar --help`, each with the names of its commands.
+/// The headings in `bazaar --help`, each with the names of its commands. The help shows one spelling of each command.
+/// `lookup` (for `query`) and `trade` (for `buy` and `sell`) are hidden, but must keep working because scripts use
+/// them.
 const GROUPS: [(&str, &str); 3] = [
-    ("Trading", "stocks query buy sell trade basket return order orders account"),
+    ("Trading", "stocks query buy sell basket return order orders account"),
     (
         "Operating",
         "status cluster check log ready setup init members backup restore recover config certs tokens completions man",
@@ -82,7 +84,7 @@ pub enum Command {
     /// List, add, change, remove or import stocks.
     Stocks(stocks::StocksArgs),
     /// Look up a stock.
-    #[command(visible_alias = "lookup")]
+    #[command(alias = "lookup")]
     Query(query::QueryArgs),
     /// Buy a stock.
     #[command(after_help = trade::examples("buy"))]
@@ -91,7 +93,7 @@ pub enum Command {
     #[command(after_help = trade::examples("sell"))]
     Sell(trade::TradeArgs),
     /// Buy or sell a stock, with the type of trade as an argument.
-    #[command(after_help = trade::examples("trade buy"))]
+    #[command(hide = true, after_help = trade::examples("trade buy"))]
     Trade {
         /// Type of trade: buy or sell.
         side: Side,
@@ -220,8 +222,8 @@ fn help_template(tree: &clap::Command) -> String {
     for (heading, names) in GROUPS {
         text += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.split(' ').filter_map(|name| tree.find_subcommand(name)) {
-            let names = command.get_name_and_visible_aliases().join(", ");
-            text += &format!("  {literal}{names:<15}{literal:#}{}\n", command.get_about().unwrap_or_default());
+            let name = command.get_name();
+            text += &format!("  {literal}{name:<15}{literal:#}{}\n", command.get_about().unwrap_or_default());
         }
     }
     text + &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
@@ -349,12 +351,17 @@ mod tests {
     }
 
     #[test]
-    fn the_help_lists_every_command_in_one_group() {
+    fn the_help_lists_one_spelling_of_every_command_in_one_group() {
         let help = tree().render_help().to_string();
-        let listed: Vec<&str> =
-            help.lines().filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next()).collect();
+        let listed: Vec<&str> = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
         for command in tree().get_subcommands() {
-            assert_eq!(listed.iter().filter(|name| **name == command.get_name()).count(), 1, "{command}: {help}");
+            let expected = usize::from(command.get_name() != "trade");
+            assert_eq!(
+                listed.iter().filter(|name| **name == command.get_name()).count(),
+                expected,
+                "{command}: {help}"
+            );
+            assert_eq!(command.get_visible_aliases().count(), 0, "{command}");
         }
     }
 
@@ -391,7 +398,7 @@ mod tests {
     fn every_command_has_a_page_with_a_synopsis_and_examples() {
         let folder = tempfile::tempdir().unwrap();
         let names = manual::write_pages(&manual::built(tree()), folder.path()).unwrap();
-        assert_eq!(names.len(), all().len());
+        assert_eq!(names.len(), all().iter().filter(|(path, _)| path != "bazaar trade").count());
         assert!(names.iter().any(|name| name == "bazaar-members-add.1"), "{names:?}");
         for name in names {
             let text = std::fs::read_to_string(folder.path().join(&name)).unwrap();

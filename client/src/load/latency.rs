@@ -1,17 +1,20 @@
-//! Latency histograms and their summaries.
+//! Histograms of latencies, and their summaries.
+//!
+//! Besides the loads, the commands `query`, `buy` and `sell` use them when `-n` repeats a request.
 
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::{Serialize, Serializer};
 
-use crate::output::{table, table_text};
+use super::table::{ResultRow, results_table};
 
-/// Longer latencies are counted as this.
+/// The highest latency that a histogram can hold: ten minutes. A longer latency is recorded as ten minutes.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
+/// The precision of a histogram. With three digits, a reported latency is within 0.1 % of the measured one.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Upper bound of `-n`.
+/// The most times that the flag `-n` can repeat a lookup or a trade.
 pub const REPEATS_MAX: u64 = 10_000_000;
 
 /// A histogram of latencies from one microsecond to ten minutes.
@@ -51,14 +54,15 @@ impl Latencies {
     }
 }
 
-/// The JSON form is the summary.
+/// In JSON, a histogram appears as its [`LatencySummary`].
 impl Serialize for Latencies {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.summary().serialize(serializer)
     }
 }
 
-/// All values are 0 if nothing was recorded.
+/// The percentiles, the mean and the maximum of a histogram, in milliseconds. `p999_ms` is the 99.9th percentile. All
+/// values are 0 if the histogram is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LatencySummary {
     pub p50_ms: f64,
@@ -83,7 +87,7 @@ pub struct Repeated {
 }
 
 impl Repeated {
-    /// `None` for a single request.
+    /// Summarizes the latencies of a repeated request. Returns `None` if there are fewer than two latencies.
     pub fn of(latencies: &Latencies) -> Option<Self> {
         match latencies.count() {
             0 | 1 => None,
@@ -92,14 +96,15 @@ impl Repeated {
     }
 
     pub fn to_text(&self, colour: bool) -> String {
-        let mut table = table(&["REQUESTS", "P50 MS", "P90 MS", "P99 MS", "MAX MS"], colour);
-        let LatencySummary { p50_ms, p90_ms, p99_ms, max_ms, .. } = self.latency;
-        table.add_row([self.count.to_string(), ms(p50_ms), ms(p90_ms), ms(p99_ms), ms(max_ms)]);
-        table_text(&table)
+        let row = ResultRow::default()
+            .cell("REQUESTS", self.count)
+            .percentiles(&self.latency)
+            .cell("MAX MS", ms(self.latency.max_ms));
+        results_table([row], colour)
     }
 }
 
-/// Appends the latencies to the main table.
+/// Returns `main`, the normal output of a command. If the request was repeated, a table of its latencies follows.
 pub fn with_repeats(main: String, repeated: Option<&Repeated>, colour: bool) -> String {
     match repeated {
         Some(repeated) => format!("{main}\n\n{}", repeated.to_text(colour)),

@@ -1,11 +1,69 @@
-//! The load loop of `workload`, `sweep`, `failover` and `tour`.
+//! Makes load on a cluster, measures it, and verifies the responses.
 //!
-//! Each client looks up a random stock and perhaps trades it. It verifies that the versions it sees never go back, and
-//! at the end reads all its acknowledged orders again. `bench` has a cheaper loop, which verifies nothing.
+//! The commands `workload`, `bench`, `sweep`, `failover` and `tour` all need many clients that send requests at the
+//! same time. Their numbers are comparable only if they send, count and report in the same way, so this module does
+//! that for all of them.
+//!
+//! # How the parts work together
+//!
+//! ```text
+//! workload, sweep, failover, tour              bench
+//!              │ Plan                            │
+//!            Load                     one Worker per thread
+//!              │                                 │
+//!           Trader ─────► run_client ◄───── BenchClient
+//!              │        (asks the Pace)          │
+//!              └───────► RequestStats ◄──────────┘
+//!                              │
+//!                    a table, or JSON
+//! ```
+//!
+//! `run_client` in `client.rs` is the only loop. It waits until the *pace* (`pace.rs`) says that a *turn* is due, and
+//! lets a client take that turn. There are two kinds of client:
+//!
+//! - A `Trader` (`trader.rs`) behaves like a customer. In each turn it looks up a random stock and perhaps trades it.
+//!   It retries failed requests, parses every response, and checks what it reads. A command describes its traders in a
+//!   [`Plan`], starts them as a `Load`, and gets a [`LoadReport`].
+//! - The client of `bazaar bench` sends one request in each turn and verifies nothing, so that it leaves the processors
+//!   to the servers. It is defined with that command.
+//!
+//! Both kinds count into [`stats::RequestStats`], which keeps a histogram from [`latency`]. [`table`] prints the
+//! results. [`record`] saves acknowledged orders in a file, so that `bazaar check` can look for them later.
+//!
+//! # Invariants
+//!
+//! - A client has at most one request in flight. A correct cluster therefore never shows a trader an older version of a
+//!   stock than that trader has already seen. An older version counts as a *stale read*.
+//! - A trader reads all its acknowledged orders again before it ends. A missing or changed order counts as a
+//!   *mismatch*.
+//! - The key of a trade is listed as *undecided* from before the trade is sent until its outcome is known. So the user
+//!   can look up every trade that may have happened, even after interrupting the command.
+//! - The seed determines the random choices of a trader, but not its idempotency keys. A second run makes new orders.
+//!
+//! # Example
+//!
+//! A plan has 2 clients and 4 lookups. Client 0 gets the lookups 0 and 2, and client 1 the others. This is client 0:
+//!
+//! ```text
+//! turn 1   look up GameStart    version 7
+//!          buy 3 GameStart      order 41, version 9    higher than 7: correct
+//! turn 2   look up GameStart    version 8              lower than 9: a stale read
+//! the end  read order 41        buy 3 GameStart        as acknowledged: correct
+//! ```
+//!
+//! The report then has `stale reads: 1` and `mismatches: 0`, and [`LoadReport::complaint`] makes the command fail.
+//!
+//! # Where to begin
+//!
+//! Read `client.rs`, then `Trader::take_turn` in `trader.rs`, and then `Load` in this file.
 
+pub(crate) mod client;
 pub mod latency;
+pub(crate) mod pace;
 pub mod record;
 pub mod report;
+pub mod stats;
+pub mod table;
 mod trader;
 
 use std::{
@@ -33,33 +91,37 @@ use crate::{
     },
 };
 
-/// Longer than the frontend holds a trade while there is no leader.
+/// How long [`Load::wait_for_trades`] waits. This is longer than a frontend with default settings holds a trade while
+/// the cluster has no leader.
 const TRADES_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often [`Load::wait_for_trades`] looks at the number of acknowledged trades.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the clients do.
+/// What the trading clients of a load do, and for how long.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// At least one.
+    /// The stocks from which the clients choose. There must be at least one.
     pub stocks: Vec<StockName>,
-    /// At least one. Each sends one request at a time.
+    /// The number of clients, at least 1. Each client sends one request at a time.
     pub clients: u64,
-    /// Lookups of all clients together. With `None`, they run until [`Load::stop`].
+    /// The number of lookups of all clients together. With `None`, the clients run until the time limit, or until they
+    /// are stopped.
     pub lookups: Option<u64>,
     /// Probability of a trade after a lookup, from 0 to 1.
     pub probability: f64,
+    /// The seed from which each client derives its random choices.
     pub seed: u64,
     /// How long a client waits before its next lookup.
     pub pause: Duration,
-    /// No lookup starts after this time.
+    /// How long after the start of the load a lookup may still begin. `None` means no limit.
     pub time_limit: Option<Duration>,
     /// How long to retry a request before it counts as failed.
     pub retry_budget: Duration,
-    /// Gets each acknowledged order.
+    /// A file to which the clients append each acknowledged order.
     pub records: Option<RecordFile>,
-    /// Advances with each lookup.
+    /// A progress bar, which advances by one step with each lookup.
     pub progress: Option<ProgressBar>,
-    /// Prints the response to each lookup and trade.
+    /// If this is set, the clients use it to print the response to each lookup and trade.
     pub responses: Option<Printer>,
 }
 
@@ -69,30 +131,35 @@ struct LoadState {
     frontend: Frontend,
     plan: Plan,
     start: Instant,
+    /// The wall-clock time at `start`.
     start_ms: UnixMs,
     report: Mutex<LoadReport>,
 }
 
 impl LoadState {
+    /// The wall-clock time at the start of the load, plus the monotonic time that has passed since.
     fn now_ms(&self) -> UnixMs {
         self.start_ms + self.start.elapsed().as_secs_f64() * 1_000.0
     }
 
+    /// Whether the clients must begin no further lookup, because they were stopped or the time limit has passed.
     fn is_over(&self) -> bool {
         self.report.lock().interrupted || self.plan.time_limit.is_some_and(|limit| self.start.elapsed() >= limit)
     }
 }
 
-/// Running clients. Dropping this aborts them.
+/// The running clients of one [`Plan`]. Dropping a `Load` aborts the clients, without verifying their orders.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<LoadState>,
     clients: JoinSet<()>,
+    /// The id of the cluster at the start, if the frontend named one. Another id at the end means that the cluster was
+    /// replaced.
     cluster_id: Option<String>,
 }
 
 impl Load {
-    /// Starts the clients. Fails if this process may not open a connection for each.
+    /// Starts the clients of a plan. Fails if the limit of open files does not allow one connection per client.
     pub(crate) async fn start(frontend: &Frontend, plan: Plan) -> Result<Self> {
         assert!(plan.clients > 0 && !plan.stocks.is_empty(), "a load needs clients and stocks");
         open_files::raise_limit(plan.clients)?;
@@ -104,13 +171,13 @@ impl Load {
         Ok(Self { shared, clients, cluster_id })
     }
 
-    /// The wall-clock time, which can be compared with the events of replicas. It advances with the monotonic clock, so
-    /// that a clock adjustment cannot look like a pause.
+    /// The wall-clock time, which can be compared with the times in the events of the replicas. The value advances with
+    /// the monotonic clock, so an adjustment of the machine's clock cannot look like a pause in trading.
     pub(crate) fn now_ms(&self) -> UnixMs {
         self.shared.now_ms()
     }
 
-    /// Waits until this many more trades are acknowledged. Fails after [`TRADES_TIMEOUT`].
+    /// Waits until `count` more trades are acknowledged. Fails if that takes longer than [`TRADES_TIMEOUT`].
     pub(crate) async fn wait_for_trades(&self, count: u64) -> Result<()> {
         let accepted = || self.shared.report.lock().accepted;
         let target = accepted() + count;
@@ -126,13 +193,16 @@ impl Load {
         Ok(())
     }
 
-    /// Lets the clients finish their requests in flight and verify their orders.
+    /// Ends the load and returns its report. Each client first finishes its current turn and verifies its orders.
     pub(crate) async fn stop(&mut self) -> Result<LoadReport> {
         self.shared.report.lock().interrupted = true;
         self.join().await
     }
 
-    /// Runs the plan to its end. A signal stops the clients early, and is returned. A second signal is an error.
+    /// Waits until the clients have finished the plan, and returns their report.
+    ///
+    /// If a signal such as Ctrl-C arrives first, the clients stop early but still verify their orders, and the signal
+    /// is returned with the report. A second signal aborts the clients, and this function then fails.
     pub(crate) async fn finish(&mut self, signals: &mut Signals) -> Result<(LoadReport, Option<SignalKind>)> {
         let signal = tokio::select! {
             report = self.join() => return Ok((report?, None)),
@@ -145,16 +215,21 @@ impl Load {
         }
         // End the clients first. Otherwise one of them could send a trade whose key is not printed.
         self.clients.shutdown().await;
-        self.shared.report.lock().undecided.iter().for_each(|key| print_note(&undecided_line(key)));
+        for key in &self.shared.report.lock().undecided {
+            print_note(&undecided_line(key));
+        }
         bail!(CliError::new(Exit::Interrupted, "interrupted before the orders were verified"))
     }
 
-    /// Waits for all clients. This can be cancelled and called again, because it takes the report after its last wait.
+    /// Waits until all clients have ended, and returns their report. A caller may cancel this function and call it
+    /// again, because it takes the report out of the shared state only after its last wait.
     async fn join(&mut self) -> Result<LoadReport> {
         while let Some(ended) = self.clients.join_next().await {
             ended?;
         }
-        self.shared.plan.progress.iter().for_each(ProgressBar::finish_and_clear);
+        if let Some(progress) = &self.shared.plan.progress {
+            progress.finish_and_clear();
+        }
         let cluster_id = self.shared.frontend.cluster_id().await;
         let mut report = std::mem::take(&mut *self.shared.report.lock());
         report.elapsed_s = self.shared.start.elapsed().as_secs_f64();

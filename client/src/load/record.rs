@@ -1,4 +1,7 @@
-//! Acknowledged orders, in memory and as JSON lines in a file.
+//! Records of the orders that a cluster has acknowledged to a client.
+//!
+//! A client compares its records with the stored orders to find out whether the cluster has lost or changed any. It can
+//! also save them in a file, one JSON object per line, for `bazaar check --records`.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +16,7 @@ use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// An acknowledged order.
+/// What a client knows about an order that the cluster has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub number: u64,
@@ -26,7 +29,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Describes how the stored order differs from the acknowledged one, if it does.
+    /// Compares this record with the order that the cluster has stored. Returns a description of the difference for the
+    /// user, or `None` if they agree.
     pub fn difference(&self, order: &OrderView) -> Option<String> {
         let stored = Self::from(order.clone());
         if stored == *self {
@@ -49,6 +53,7 @@ impl std::fmt::Display for Record {
     }
 }
 
+/// One line of a [`RecordFile`]. `R` is `&Record` for writing and `Record` for reading.
 #[derive(Serialize, Deserialize)]
 struct SavedOrder<R> {
     #[serde(flatten)]
@@ -57,14 +62,15 @@ struct SavedOrder<R> {
     cluster_id: Option<String>,
 }
 
-/// A file of records. Each one is written at once, so that it survives if the client is killed.
+/// A file to which clients append records. The file is not buffered, so a record survives if the process is killed
+/// right after appending it.
 #[derive(Debug)]
 pub struct RecordFile {
     file: Mutex<File>,
 }
 
 impl RecordFile {
-    /// Opens or creates the file.
+    /// Opens the file for appending, and creates it if it does not exist.
     pub fn open(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path);
         file.map(|file| Self { file: Mutex::new(file) })
@@ -82,9 +88,12 @@ impl RecordFile {
 /// Records by order number.
 pub type Records = BTreeMap<u64, Record>;
 
-/// Returns the records of the last cluster in the file, and the id of that cluster. The records of earlier clusters do
-/// not count, because a restored cluster gives their order numbers to other orders. A killed client can leave an
-/// incomplete last line, which is ignored. Any other invalid line is an error.
+/// Parses the text of a [`RecordFile`]. Returns the records of the last cluster that the file names, and the id of that
+/// cluster. Records of earlier clusters are dropped, because a cluster that was restored from a backup can give their
+/// order numbers to other orders.
+///
+/// A killed client can leave an incomplete last line, which is ignored. Any other invalid line is an error, and so are
+/// two different records with the same order number.
 pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
     let mut records = Records::new();
     let mut cluster = None;

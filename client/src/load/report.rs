@@ -1,4 +1,4 @@
-//! What the clients of a load have seen.
+//! The results of the trading clients of a load: counts, latencies, and the problems that the clients found.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,106 +8,160 @@ use std::{
 
 use bazaar_protocol::status::failover::UnixMs;
 use bazaar_shop::IdempotencyKey;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    latency::{Latencies, LatencySummary, ms},
+    latency::ms,
     record::Record,
+    stats::{RequestStats, per_second},
+    table::{ResultRow, results_table},
 };
 use crate::{
     api::{frontend::CacheCounts, retry::Attempted},
-    output::{Report, counted, table, table_text},
+    output::{Report, counted},
 };
 
+/// How many problems a report describes in words. Further problems are only counted.
 const COMPLAINTS_MAX: usize = 10;
-/// The length of one step of [`RequestStats::slowest_ms`].
+/// The length of one step of a [`Timeline`].
 pub const TIMELINE_STEP: Duration = Duration::from_millis(50);
 
-/// Counts and latencies of one type of request.
-#[derive(Debug, Default, Serialize)]
-pub struct RequestStats {
-    /// Requests without their retries.
-    pub count: u64,
-    /// Requests that failed for good.
-    pub failed: u64,
-    pub retries: u64,
-    /// Latencies including retries.
-    #[serde(flatten)]
-    pub latencies: Latencies,
-    /// The highest latency among the requests that ended in each step since the start of the load.
-    #[serde(skip)]
-    pub slowest_ms: BTreeMap<u128, f64>,
+/// Latency over time. The key is the number of a step of [`TIMELINE_STEP`], counted from the start of the load. The
+/// value is the highest latency, in milliseconds, among the requests that ended in that step.
+pub type Timeline = BTreeMap<u128, f64>;
+
+/// The types of request that a trading client sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    /// `GET /stocks/{name}`.
+    Lookup,
+    /// `POST /orders`.
+    Trade,
+    /// `GET /orders/{number}`.
+    OrderRead,
 }
 
-impl RequestStats {
-    /// Counts a request that has ended this long after the start of the load. The caller decides whether it has failed.
-    pub fn add<T>(&mut self, request: &Attempted<T>, ended: Duration) {
-        let slowest = self.slowest_ms.entry(ended.as_millis() / TIMELINE_STEP.as_millis()).or_default();
-        *slowest = slowest.max(request.elapsed.as_secs_f64() * 1_000.0);
-        self.count += 1;
-        self.retries += request.retries;
-        self.latencies.record(request.elapsed);
+impl Request {
+    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::OrderRead];
+
+    /// The name of this type of request in tables and charts.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Lookup => "lookup",
+            Self::Trade => "trade",
+            Self::OrderRead => "order read",
+        }
     }
 }
 
-/// The results of all clients together.
+/// The results of all trading clients of one load. This is also the JSON output of `bazaar workload`.
 #[derive(Debug, Default, Serialize)]
 pub struct LoadReport {
-    /// Planned number of lookups, if there is one.
+    /// The number of lookups that the plan asked for, or `None` if the plan set no number.
     pub requests: Option<u64>,
-    /// Started lookups.
+    /// The number of lookups that the clients have made, including failed ones.
     pub iterations: u64,
-    /// Whether the clients were told to stop.
+    /// Whether the clients were told to stop, by a signal or by the command that started them.
     pub interrupted: bool,
+    /// How long the load ran, including the verification of the orders at its end.
     pub elapsed_s: f64,
     pub lookup: RequestStats,
     pub trade: RequestStats,
     pub order_read: RequestStats,
     pub cache: CacheCounts,
+    /// The number of trades that made an order.
     pub accepted: u64,
-    /// Trades that were rejected, for example because too few were left.
+    /// The number of trades that were rejected because the stock had too few units, or would have had too many. These
+    /// are correct results, and do not count as failures.
     pub rejected: u64,
-    /// Accepted trades that an earlier attempt had already made.
+    /// The number of accepted trades that were answered on a retry, after an earlier attempt had already made the
+    /// order.
     pub replayed: u64,
-    /// Responses that were older than what the same client had seen before.
+    /// The number of responses that showed a stock as older than the same client had already seen it.
     pub stale_reads: u64,
-    /// Acknowledged orders that are missing or changed.
+    /// The number of acknowledged orders that were missing or changed when the clients read them again.
     pub mismatches: u64,
-    /// Acknowledged orders that could not be read.
+    /// The number of acknowledged orders that could not be verified, because the request to read them failed.
     pub unread: u64,
-    /// The first problems.
+    /// Descriptions of the first problems that the clients found, for the user.
     pub complaints: Vec<String>,
-    /// The keys of the failed trades that may have happened.
+    /// The idempotency keys of the trades whose outcome is unknown: those in flight, and those that failed but may have
+    /// made an order.
     pub undecided: BTreeSet<IdempotencyKey>,
-    /// The acknowledged orders.
+    /// The acknowledged orders. Each client adds its orders when it ends.
     #[serde(skip)]
     pub orders: Vec<Record>,
     /// When trades were acknowledged, in ascending order.
     #[serde(skip)]
     pub accepted_at: Vec<UnixMs>,
+    /// Latency over time, for each type of request that was sent.
+    #[serde(skip)]
+    pub timelines: BTreeMap<Request, Timeline>,
 }
 
+/// The line that tells the user how to find out whether the trade with this key happened.
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
     format!("outcome of a trade unknown; look it up with: bazaar order --key {key}")
 }
 
 impl LoadReport {
-    /// Keeps the first [`COMPLAINTS_MAX`] problems.
+    /// The counts and latencies of one type of request.
+    pub fn stats(&self, request: Request) -> &RequestStats {
+        match request {
+            Request::Lookup => &self.lookup,
+            Request::Trade => &self.trade,
+            Request::OrderRead => &self.order_read,
+        }
+    }
+
+    fn stats_mut(&mut self, request: Request) -> &mut RequestStats {
+        match request {
+            Request::Lookup => &mut self.lookup,
+            Request::Trade => &mut self.trade,
+            Request::OrderRead => &mut self.order_read,
+        }
+    }
+
+    /// Counts a request and its retries, whether or not the request succeeded. `ended` is the time from the start of
+    /// the load to the end of the request.
+    pub fn add<T>(&mut self, request: Request, sent: &Attempted<T>, ended: Duration) {
+        let stats = self.stats_mut(request);
+        stats.record(sent.elapsed);
+        stats.retries += sent.retries;
+        let step = ended.as_millis() / TIMELINE_STEP.as_millis();
+        let slowest_ms = self.timelines.entry(request).or_default().entry(step).or_default();
+        *slowest_ms = slowest_ms.max(sent.elapsed.as_secs_f64() * 1_000.0);
+    }
+
+    /// Counts a request as failed, and notes the reason for the user.
+    pub(super) fn fail(&mut self, request: Request, complaint: String) {
+        self.stats_mut(request).failed += 1;
+        self.complain(complaint);
+    }
+
+    /// The number of lookups and trades that failed. Failed order reads are counted in [`Self::unread`].
+    pub fn failed(&self) -> u64 {
+        self.lookup.failed + self.trade.failed
+    }
+
+    /// Notes the description of a problem, unless the report already has [`COMPLAINTS_MAX`] of them.
     pub(super) fn complain(&mut self, complaint: String) {
         if self.complaints.len() < COMPLAINTS_MAX {
             self.complaints.push(complaint);
         }
     }
 
-    /// The start and end of the longest time between two acknowledged trades, among those that end in this period.
+    /// Finds the longest pause between two consecutive acknowledged trades, and returns when it began and ended. Only
+    /// pauses that end within `period` count. Returns `None` if there is no such pause.
     pub fn longest_pause(&self, period: impl RangeBounds<UnixMs>) -> Option<(UnixMs, UnixMs)> {
-        let pauses = self.accepted_at.windows(2).map(|pair| (pair[0], pair[1])).filter(|(_, end)| period.contains(end));
-        pauses.max_by(|one, other| (one.1 - one.0).total_cmp(&(other.1 - other.0)))
+        let length = |(begin, end): &(UnixMs, UnixMs)| end - begin;
+        let pauses = self.accepted_at.windows(2).map(|pair| (pair[0], pair[1]));
+        pauses.filter(|(_, end)| period.contains(end)).max_by(|one, other| length(one).total_cmp(&length(other)))
     }
 
-    /// All problems in one sentence, or `None` if there are none.
+    /// An error message that counts the problems of each kind, or `None` if the load found no problem.
     pub fn complaint(&self) -> Option<String> {
-        let failed = self.lookup.failed + self.trade.failed;
         let mut parts = Vec::new();
         let mut add = |count: u64, noun: &str| {
             if count > 0 {
@@ -117,7 +171,7 @@ impl LoadReport {
         add(self.mismatches, "lost or changed order");
         add(self.unread, "unreadable order");
         add(self.stale_reads, "stale read");
-        add(failed, "failed request");
+        add(self.failed(), "failed request");
         if let Some(planned) = self.requests
             && self.iterations < planned
             && !self.interrupted
@@ -133,17 +187,20 @@ impl LoadReport {
 
 impl Report for LoadReport {
     fn to_text(&self, colour: bool) -> String {
-        let header = ["REQUEST", "COUNT", "FAILED", "RETRIES", "P50 MS", "P90 MS", "P99 MS", "MAX MS"];
-        let mut rows = table(&header, colour);
-        for (name, stats) in [("lookup", &self.lookup), ("trade", &self.trade), ("order read", &self.order_read)] {
-            let LatencySummary { p50_ms, p90_ms, p99_ms, max_ms, .. } = stats.latencies.summary();
-            let counts = [stats.count, stats.failed, stats.retries].map(|count| count.to_string());
-            let latencies = [p50_ms, p90_ms, p99_ms, max_ms].map(ms);
-            rows.add_row([name.to_owned()].into_iter().chain(counts).chain(latencies));
-        }
+        let rows = Request::ALL.map(|request| {
+            let stats = self.stats(request);
+            let latency = stats.latencies.summary();
+            ResultRow::default()
+                .cell("REQUEST", request.name())
+                .cell("COUNT", stats.count)
+                .cell("FAILED", stats.failed)
+                .cell("RETRIES", stats.retries)
+                .percentiles(&latency)
+                .cell("MAX MS", ms(latency.max_ms))
+        });
+        let mut text = results_table(rows, colour);
         let CacheCounts { hit, miss, bypass } = self.cache;
-        let mut text = table_text(&rows);
-        let rate = (self.lookup.count + self.trade.count) as f64 / self.elapsed_s.max(0.001);
+        let rate = per_second(self.lookup.count + self.trade.count, self.elapsed_s);
         text += &format!(
             "\n\n{} of {} lookups in {:.1} s; {rate:.0} lookups and trades per second",
             self.iterations,

@@ -1,74 +1,112 @@
-//! One client of a load.
+//! The client that looks up and trades random stocks, and verifies what the cluster answers.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_protocol::{ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use tokio::time::sleep;
 
-use super::{LoadState, Plan, record::Record};
+use super::{
+    LoadState,
+    client::{Client, run_client},
+    pace::Pace,
+    record::Record,
+    report::Request,
+};
 use crate::api::{
     frontend::Receipt,
     retry::{Attempted, retrying},
 };
 
+/// Each trade buys or sells a random number of units, from 1 to this number.
 const TRADE_QUANTITY_MAX: u64 = 10;
-/// Wait after a failed lookup, so that clients do not busy-loop while the frontend is down.
-const FAILURE_PAUSE: Duration = Duration::from_millis(20);
+/// A large odd number. The seed of a plan is multiplied by this number before the number of a client is added, so that
+/// client 1 with seed 1 does not make the same choices as client 0 with seed 2.
+const SEED_SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
+/// A client that looks up a random stock in each turn, perhaps trades that stock, and verifies the responses.
 pub(super) struct Trader {
     shared: Arc<LoadState>,
-    /// Counts from 0.
+    /// The number of this client, from 0.
     client: u64,
+    /// The source of all choices. It depends only on the seed of the plan and the number of the client.
+    random: StdRng,
+    /// A random part of all idempotency keys of this client. It does not depend on the seed, because a second run with
+    /// the same seed would otherwise only replay the trades of the first.
+    key_id: u128,
+    /// The lookups of a plan are numbered from 0, and dealt to the clients in turn. This is the next one of this
+    /// client.
+    next_lookup: u64,
     versions: VersionsSeen,
+    /// The orders that this client has made, to be read again at the end.
     acknowledged: Vec<Record>,
+}
+
+impl Client for Trader {
+    async fn get_ready(&mut self) -> bool {
+        let has_lookups_left = self.shared.plan.lookups.is_none_or(|lookups| self.next_lookup < lookups);
+        has_lookups_left && !self.shared.is_over()
+    }
+
+    /// A trader has no schedule to fall behind, so each latency counts from the moment when the request is sent.
+    async fn take_turn(&mut self, _due: Instant) -> bool {
+        let stocks = &self.shared.plan.stocks;
+        let name = stocks[self.random.random_range(0..stocks.len())];
+        let available = self.look_up(name).await;
+        if available.is_some_and(|units| units > 0) && self.random.random_bool(self.shared.plan.probability) {
+            let (key, body) = self.random_trade(name);
+            self.trade(key, &body).await;
+        }
+        self.next_lookup += self.shared.plan.clients;
+        if let Some(progress) = &self.shared.plan.progress {
+            progress.inc(1);
+        }
+        available.is_some()
+    }
 }
 
 impl Trader {
     pub(super) fn new(shared: Arc<LoadState>, client: u64) -> Self {
-        Self { shared, client, versions: VersionsSeen::default(), acknowledged: Vec::new() }
-    }
-
-    /// Looks up and trades stocks, then verifies the orders. The seed and the client's number determine its choices.
-    pub(super) async fn run(mut self) {
-        let shared = Arc::clone(&self.shared);
-        let Plan { stocks, clients, lookups, probability, seed, pause, progress, .. } = &shared.plan;
-        let mut random = StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.client));
-        // Keys do not depend on the seed. Otherwise a second run with the same seed would only replay the first.
-        let run: u128 = rand::random();
-        // The lookups are numbered, and dealt to the clients in turn.
-        let mut number = self.client;
-        while lookups.is_none_or(|lookups| number < lookups) && !shared.is_over() {
-            let name = stocks[random.random_range(0..stocks.len())];
-            match self.look_up(name).await {
-                Some(available) if available > 0 && random.random_bool(*probability) => {
-                    let side = if random.random_bool(0.5) { Side::Buy } else { Side::Sell };
-                    let quantity = Quantity::new(random.random_range(1..=TRADE_QUANTITY_MAX)).expect("it is positive");
-                    let key = IdempotencyKey::new(&format!("workload-{run:032x}-{number}")).expect("short ASCII text");
-                    self.trade(key, &TradeBody::new(name, side, quantity)).await;
-                }
-                Some(_) => {}
-                None => sleep(FAILURE_PAUSE).await,
-            }
-            number += clients;
-            progress.iter().for_each(|progress| progress.inc(1));
-            // The shortest sleep takes a millisecond, which is longer than many trades.
-            if !pause.is_zero() {
-                sleep(*pause).await;
-            }
+        let seed = shared.plan.seed.wrapping_mul(SEED_SPREAD).wrapping_add(client);
+        Self {
+            shared,
+            client,
+            random: StdRng::seed_from_u64(seed),
+            key_id: rand::random(),
+            next_lookup: client,
+            versions: VersionsSeen::default(),
+            acknowledged: Vec::new(),
         }
-        self.verify_orders().await;
-        shared.report.lock().orders.append(&mut self.acknowledged);
     }
 
-    /// Returns the quantity of the stock, or `None` after an error.
+    /// Takes turns until the load ends. Then verifies the orders of this client, and adds them to the report.
+    pub(super) async fn run(mut self) {
+        let pace = Pace::Closed { pause: self.shared.plan.pause };
+        run_client(&mut self, &pace).await;
+        self.verify_orders().await;
+        self.shared.report.lock().orders.append(&mut self.acknowledged);
+    }
+
+    /// Chooses a buy or a sell of a few units of the stock, and the idempotency key for that trade.
+    fn random_trade(&mut self, name: StockName) -> (IdempotencyKey, TradeBody) {
+        let side = if self.random.random_bool(0.5) { Side::Buy } else { Side::Sell };
+        let quantity = Quantity::new(self.random.random_range(1..=TRADE_QUANTITY_MAX)).expect("it is positive");
+        let key = format!("workload-{:032x}-{}", self.key_id, self.next_lookup);
+        (IdempotencyKey::new(&key).expect("short ASCII text"), TradeBody::new(name, side, quantity))
+    }
+
+    /// Looks up a stock, counts the request, and checks that the response is not stale. Returns how many units can be
+    /// bought, or `None` if the lookup failed.
     async fn look_up(&mut self, name: StockName) -> Option<u64> {
         let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.lookup(name)).await;
         self.show(&sent, |lookup| format!("{name} costs {}, {} left", lookup.stock.price, lookup.stock.quantity));
         let mut report = self.shared.report.lock();
         report.iterations += 1;
-        report.lookup.add(&sent, self.shared.start.elapsed());
+        report.add(Request::Lookup, &sent, self.shared.start.elapsed());
         match sent.result {
             Ok(lookup) => {
                 report.cache.count(lookup.cache);
@@ -80,16 +118,18 @@ impl Trader {
                 Some(lookup.stock.quantity)
             }
             Err(failure) => {
-                report.lookup.failed += 1;
-                report.complain(format!("cannot look up {name}: {failure}"));
+                report.fail(Request::Lookup, format!("cannot look up {name}: {failure}"));
                 None
             }
         }
     }
 
+    /// Sends a trade and counts its outcome. If the trade is accepted, checks the new version of the stock and
+    /// remembers the order.
     async fn trade(&mut self, key: IdempotencyKey, body: &TradeBody) {
         let LoadState { frontend, plan, report, .. } = &*self.shared;
-        // The key is undecided from before it is sent, so that the user learns it even if this task is aborted.
+        // List the key as undecided before sending the trade, so that the user learns the key even if this task is
+        // aborted while the trade is in flight.
         report.lock().undecided.insert(key.clone());
         let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;
         self.show(&sent, |receipt| {
@@ -97,8 +137,9 @@ impl Trader {
             format!("order {}: {verb} {} {}", receipt.data.number, body.quantity, body.name)
         });
         let mut report = report.lock();
-        report.trade.add(&sent, self.shared.start.elapsed());
-        if !sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0)) {
+        report.add(Request::Trade, &sent, self.shared.start.elapsed());
+        let is_unknown = sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0));
+        if !is_unknown {
             report.undecided.remove(&key);
         }
         match sent.result {
@@ -107,7 +148,8 @@ impl Trader {
                 report.replayed += u64::from(replayed);
                 // The time is read under the lock, so the times of all clients are in ascending order.
                 report.accepted_at.push(self.shared.now_ms());
-                // The record has what was sent. A copy of the response would hide that the server stored another trade.
+                // Record the trade as it was sent. If the server stored a different trade, a copy of its response
+                // would match the stored order and hide the mistake.
                 let record = Record { key, name: body.name, side: body.side, quantity: body.quantity, ..order.into() };
                 if !self.versions.trade(record.name, record.stock_version) {
                     report.stale_reads += 1;
@@ -117,8 +159,7 @@ impl Trader {
                     && let Err(error) = file.append(&record, cluster_id)
                 {
                     // The order exists, but a run with incomplete records must not succeed.
-                    report.trade.failed += 1;
-                    report.complain(format!("cannot write to the file of --records: {error}"));
+                    report.fail(Request::Trade, format!("cannot write to the file of --records: {error}"));
                 }
                 self.acknowledged.push(record);
             }
@@ -126,14 +167,13 @@ impl Trader {
                 // Random trades can exhaust or overfill a stock, so these rejections are correct results.
                 Some(ErrorKind::InsufficientQuantity | ErrorKind::QuantityLimit) => report.rejected += 1,
                 _ => {
-                    report.trade.failed += 1;
-                    report.complain(format!("cannot trade {}: {failure}", body.name));
+                    report.fail(Request::Trade, format!("cannot trade {}: {failure}", body.name));
                 }
             },
         }
     }
 
-    /// Prints a response, if the plan asks for that.
+    /// Prints one line about a response, if the plan asks for that. `describe` words a successful response.
     fn show<T>(&self, sent: &Attempted<T>, describe: impl FnOnce(&T) -> String) {
         let Some(printer) = self.shared.plan.responses else { return };
         let response = sent.result.as_ref().map_or_else(|failure| format!("failed: {failure}"), describe);
@@ -142,14 +182,15 @@ impl Trader {
         printer.narrate(&format!("{at_s:5.1} s  client {}  {response} ({took_ms:.1} ms)", self.client + 1));
     }
 
-    /// Reads all orders again, and counts those that are missing, changed or unreadable. This also finds a number that
-    /// two trades got, because the stored order has the key of only one of them.
+    /// Reads all acknowledged orders of this client again, and counts those that are missing, changed or unreadable. If
+    /// the cluster gave one order number to two trades, this finds that too, because the stored order has the key of
+    /// only one of the trades.
     async fn verify_orders(&self) {
         let mut budget = self.shared.plan.retry_budget;
         for record in &self.acknowledged {
             let read = retrying(budget, || self.shared.frontend.order(record.number)).await;
             let mut report = self.shared.report.lock();
-            report.order_read.add(&read, self.shared.start.elapsed());
+            report.add(Request::OrderRead, &read, self.shared.start.elapsed());
             let mismatch = match read.result {
                 Ok(order) => record.difference(&order),
                 Err(failure) if failure.kind() == Some(ErrorKind::OrderNotFound) => {
@@ -158,9 +199,8 @@ impl Trader {
                 Err(failure) => {
                     // The service is down. Retrying each of the remaining orders would take too long.
                     budget = Duration::ZERO;
-                    report.order_read.failed += 1;
                     report.unread += 1;
-                    report.complain(format!("cannot read order {}: {failure}", record.number));
+                    report.fail(Request::OrderRead, format!("cannot read order {}: {failure}", record.number));
                     None
                 }
             };
@@ -172,12 +212,14 @@ impl Trader {
     }
 }
 
-/// The highest version of each stock that one client has seen. It must never see a lower one later.
+/// The highest version of each stock that one client has seen. A correct cluster never shows that client a lower
+/// version afterwards.
 #[derive(Debug, Default)]
 struct VersionsSeen(BTreeMap<StockName, u64>);
 
 impl VersionsSeen {
-    /// Records the version of a lookup. Returns false if the client has seen a higher one.
+    /// Records the version that a lookup returned. Returns false if the client has already seen a higher version of
+    /// that stock.
     fn lookup(&mut self, name: StockName, version: u64) -> bool {
         let highest = self.0.entry(name).or_default();
         let is_fresh = version >= *highest;
@@ -185,8 +227,9 @@ impl VersionsSeen {
         is_fresh
     }
 
-    /// Records the version after a trade of this client. Returns false unless it is higher than all versions before.
-    /// This holds for retries too, because the client does nothing else in between.
+    /// Records the version that a trade of this client gave a stock. Returns false unless that version is higher than
+    /// every version of the stock that the client has seen. The rule also holds for a retried trade, because the client
+    /// sends nothing else between the attempts.
     fn trade(&mut self, name: StockName, version: u64) -> bool {
         let highest = self.0.entry(name).or_default();
         let is_fresh = version > *highest;

@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use bazaar_client::commands::experiments::sweep::report::{Request, SweepReport};
+use bazaar_client::{commands::experiments::sweep::report::SweepReport, load::report::Request};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 

@@ -1,4 +1,8 @@
 //! `bazaar failover`: takes replicas out of service under load, measures what clients notice, and verifies all data.
+//!
+//! The command runs in *rounds*. In each round, clients trade without retries while one replica, the *victim*, fails
+//! and returns. The result of a round is the longest pause between two acknowledged trades during the fault. The events
+//! of the new leader tell which part of that pause each step of the failover took.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -25,7 +29,8 @@ use crate::{
     load::{
         Load, Plan,
         record::RecordFile,
-        report::{LoadReport, RequestStats, TIMELINE_STEP},
+        report::{LoadReport, Request, TIMELINE_STEP},
+        table::{ResultRow, results_table},
     },
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
@@ -33,7 +38,7 @@ use crate::{
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
-        make_folder, or_dash, table, table_text,
+        make_folder, or_dash,
         terminal::live_line,
         verdicts::CheckReport,
         write_file, write_json,
@@ -42,7 +47,7 @@ use crate::{
 
 /// How long clients run before the fault, and after the victim has caught up.
 const HEALTHY_TIME: Duration = Duration::from_millis(500);
-/// How long the victim stays out of service, at least.
+/// The shortest time for which the victim stays out of service. It stays out longer if trades have not resumed by then.
 const DOWNTIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -115,85 +120,114 @@ pub struct FailoverArgs {
     pub cluster: LocalArgs,
 }
 
+/// The results of one round, in which one replica failed and returned.
 #[derive(Debug, Serialize)]
 struct Round {
     victim: ReplicaId,
     /// The leader before the fault.
     leader: ReplicaId,
-    /// The leader during the fault.
+    /// The leader during the fault. If the victim was a follower, this is normally the same replica as before.
     successor: ReplicaId,
+    /// The longest pause between two acknowledged trades during the fault, and its parts.
     #[serde(flatten)]
     gap: Gap,
-    /// When the victim was out of service, in seconds since the start of the round.
+    /// When the fault began and when the restore of the victim began, in seconds since the start of the round.
     down_s: (f64, f64),
-    /// From the fault until the victim had caught up.
+    /// The number of seconds from the fault until the cluster was healthy again.
     away_s: f64,
-    /// Failed lookups and trades.
+    /// The number of lookups and trades that failed.
     failed: u64,
     clients: LoadReport,
 }
 
+/// The results of all rounds. This is also the JSON output of `bazaar failover`.
 #[derive(Debug, Serialize)]
 struct FailoverReport {
     how: How,
     rounds: Vec<Round>,
+    /// The median of the pauses of all rounds.
     median_ms: f64,
+    /// The longest pause of any round.
     worst_ms: f64,
     failed: u64,
+    /// The result of `bazaar check` after the last round.
     #[serde(flatten)]
     comparison: CheckReport,
 }
 
+impl Round {
+    fn row(&self) -> ResultRow {
+        let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
+        ResultRow::default()
+            .cell("VICTIM", self.victim)
+            .cell("FROM", self.leader)
+            .cell("TO", self.successor)
+            .cell("TOTAL MS", millis(Some(self.gap.total_ms)))
+            .cell("DETECT", millis(self.gap.detect_ms))
+            .cell("ELECT", millis(self.gap.elect_ms))
+            .cell("FIRST COMMIT", millis(self.gap.first_commit_ms))
+            .cell("RE-ROUTE", millis(self.gap.re_route_ms))
+            .cell("TRADES", self.clients.accepted)
+            .cell("ERRORS", self.failed)
+    }
+}
+
 impl FailoverReport {
-    /// An SVG file with the latencies of all rounds, one after the other.
+    /// The text of an SVG file with two charts of latency over time: one for trades and one for lookups.
     fn charts(&self) -> String {
-        let chart = |name: &'static str, stats: fn(&LoadReport) -> &RequestStats| {
-            let mut points = Vec::new();
-            let mut periods = Vec::new();
-            let mut start = 0.0;
-            for Round { victim, leader, down_s: (from, to), clients, .. } in &self.rounds {
-                let time = |step: &u128| start + *step as f64 * TIMELINE_STEP.as_secs_f64();
-                points.extend(stats(clients).slowest_ms.iter().map(|(step, slowest)| (time(step), *slowest)));
-                let label = format!("{} {victim}", if victim == leader { "leader" } else { "follower" });
-                periods.push(Period { label, from: start + from, to: start + to });
-                // The clients then verify their orders, which is left out.
-                start = clients.lookup.slowest_ms.keys().last().map_or(start, |last| time(&(last + 1)));
+        svg_file("Latency over time", &[self.chart(Request::Trade), self.chart(Request::Lookup)])
+    }
+
+    /// A chart of the latencies of one type of request. The rounds follow each other on the time axis, and the period
+    /// in which the victim of each round was out of service is shaded.
+    fn chart(&self, request: Request) -> Chart {
+        let step_s = TIMELINE_STEP.as_secs_f64();
+        let mut points = Vec::new();
+        let mut periods = Vec::new();
+        let mut round_start_s = 0.0;
+        for Round { victim, leader, down_s: (from_s, to_s), clients, .. } in &self.rounds {
+            for (step, slowest_ms) in clients.timelines.get(&request).into_iter().flatten() {
+                points.push((round_start_s + *step as f64 * step_s, *slowest_ms));
             }
-            let title = format!("Slowest {name} in each {} ms", TIMELINE_STEP.as_millis());
-            let x_label = "seconds; in the shaded periods, the named replica was out of service";
-            let mut chart = Chart::new(title, x_label, "latency (ms)", vec![Series { name, points }]);
-            chart.periods = periods;
-            chart
-        };
-        svg_file("Latency over time", &[chart("trade", |of| &of.trade), chart("lookup", |of| &of.lookup)])
+            let label = format!("{} {victim}", if victim == leader { "leader" } else { "follower" });
+            periods.push(Period { label, from: round_start_s + from_s, to: round_start_s + to_s });
+            // The next round follows the last lookup. This leaves out the time in which the clients verified their
+            // orders.
+            if let Some(last_step) = clients.timelines.get(&Request::Lookup).and_then(|steps| steps.keys().last()) {
+                round_start_s += (last_step + 1) as f64 * step_s;
+            }
+        }
+        let name = request.name();
+        let title = format!("Slowest {name} in each {} ms", TIMELINE_STEP.as_millis());
+        let x_label = "seconds; in the shaded periods, the named replica was out of service";
+        let mut chart = Chart::new(title, x_label, "latency (ms)", vec![Series { name, points }]);
+        chart.periods = periods;
+        chart
     }
 }
 
 impl Report for FailoverReport {
     fn to_text(&self, colour: bool) -> String {
-        let header =
-            ["VICTIM", "FROM", "TO", "TOTAL MS", "DETECT", "ELECT", "FIRST COMMIT", "RE-ROUTE", "TRADES", "ERRORS"];
-        let mut rounds = table(&header, colour);
+        let rounds = results_table(self.rounds.iter().map(Round::row), colour);
         let mut checks = self.comparison.to_text(colour);
-        let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
-        for Round { victim, leader, successor, gap, failed, clients, .. } in &self.rounds {
-            let Gap { total_ms, detect_ms, elect_ms, first_commit_ms, re_route_ms } = *gap;
-            let times = [Some(total_ms), detect_ms, elect_ms, first_commit_ms, re_route_ms].map(millis);
-            let replicas = [victim, leader, successor].map(ToString::to_string);
-            rounds.add_row(replicas.into_iter().chain(times).chain([clients.accepted.to_string(), failed.to_string()]));
-            checks.extend(clients.complaints.iter().map(|complaint| format!("\n! {complaint}")));
+        for complaint in self.rounds.iter().flat_map(|round| &round.clients.complaints) {
+            checks += &format!("\n! {complaint}");
         }
         let pause =
             format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.worst_ms);
-        format!("{}\n\n{checks}\n\n{pause}; {}", table_text(&rounds), counted(self.failed, "error"))
+        format!("{rounds}\n\n{checks}\n\n{pause}; {}", counted(self.failed, "error"))
     }
 }
 
+/// Runs `bazaar failover` and prints its report. Fails if a request failed, an order was lost, or the copies of the
+/// data differ.
 pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     if args.how == How::Transfer && args.victim != Victim::Leader {
         bail!(CliError::new(Exit::Usage, "only a leader can transfer its leadership; use --victim leader"));
     }
-    args.out.as_deref().map_or(Ok(()), make_folder)?;
+    if let Some(folder) = &args.out {
+        make_folder(folder)?;
+    }
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     guard.cluster().must_run_all(&replicas)?;
@@ -218,16 +252,19 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     Ok(())
 }
 
+/// What all rounds of one run of `bazaar failover` share.
 struct Experiment<'a> {
     context: &'a Context,
     args: &'a FailoverArgs,
     guard: FaultGuard,
-    /// At least two.
+    /// All replicas of the cluster. There are at least two.
     replicas: Vec<Replica>,
+    /// The file in which the clients of all rounds record their acknowledged orders.
     records: PathBuf,
 }
 
 impl Experiment<'_> {
+    /// Runs all rounds, and then checks all data of the cluster.
     async fn run(&self, stocks: Vec<StockName>) -> Result<FailoverReport> {
         let progress = live_line(self.context.printer.format);
         let mut rounds = Vec::new();
@@ -245,19 +282,14 @@ impl Experiment<'_> {
         Ok(FailoverReport { how, rounds, median_ms: gaps.median, worst_ms: gaps.max, failed, comparison })
     }
 
+    /// Starts clients, takes one replica out of service, restores it, and stops the clients. `number` counts from 1.
     async fn round(&self, number: u64, stocks: Vec<StockName>) -> Result<Round> {
         let clients = self.args.clients;
         let seed = self.args.seed.wrapping_add(number);
         let records = Some(RecordFile::open(&self.records)?);
         let plan = Plan { stocks, clients, probability: 0.5, seed, records, ..Plan::default() };
         let leader = wait_healthy(&self.replicas).await?;
-        let is_first_or_last = number == 1 || number == self.args.rounds;
-        let candidates = self.replicas.iter().filter(|replica| match self.args.victim {
-            Victim::Leader => replica.id == leader,
-            Victim::Follower => replica.id != leader,
-            Victim::Random => replica.id == leader || !is_first_or_last,
-        });
-        let victim = candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower");
+        let victim = self.choose_victim(number, leader, seed);
 
         let mut load = Load::start(&self.context.frontend, plan).await?;
         let start = load.now_ms();
@@ -266,7 +298,7 @@ impl Experiment<'_> {
         let fault_at = load.now_ms();
         self.inject(victim).await?;
         sleep(DOWNTIME).await;
-        // Trades must resume without the victim. A pause that has not ended would not be measured.
+        // Wait until trades have resumed without the victim, because a pause can be measured only when it has ended.
         load.wait_for_trades(1).await?;
         let fault = fault_at..=load.now_ms();
         let (successor, milestones) = self.milestones(victim.id, fault_at).await?;
@@ -280,7 +312,7 @@ impl Experiment<'_> {
         sleep(HEALTHY_TIME).await;
         let clients = load.stop().await?;
         let pause = clients.longest_pause(fault).expect("trades were acknowledged before and during the fault");
-        let failed = clients.lookup.failed + clients.trade.failed;
+        let failed = clients.failed();
         Ok(Round {
             victim: victim.id,
             leader,
@@ -293,6 +325,18 @@ impl Experiment<'_> {
         })
     }
 
+    /// Chooses the replica that round `number` takes out of service. Rounds count from 1.
+    fn choose_victim(&self, number: u64, leader: ReplicaId, seed: u64) -> &Replica {
+        let is_first_or_last = number == 1 || number == self.args.rounds;
+        let candidates = self.replicas.iter().filter(|replica| match self.args.victim {
+            Victim::Leader => replica.id == leader,
+            Victim::Follower => replica.id != leader,
+            Victim::Random => replica.id == leader || !is_first_or_last,
+        });
+        candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower")
+    }
+
+    /// Takes the victim out of service in the way that `--how` selects.
     async fn inject(&self, victim: &Replica) -> Result<()> {
         let fault = match self.args.how {
             How::Kill => Verb::Kill,
@@ -308,7 +352,8 @@ impl Experiment<'_> {
         self.guard.inject(victim.id, fault).await.map(drop)
     }
 
-    /// The leader without the victim, and the milestones of the failover from its events.
+    /// Finds the replica other than the victim that now leads. Returns its id, and the times of the failover's steps
+    /// according to its events after `since`. Fails if no such replica leads.
     async fn milestones(&self, victim: ReplicaId, since: UnixMs) -> Result<(ReplicaId, Milestones)> {
         for replica in self.replicas.iter().filter(|replica| replica.id != victim) {
             let Ok(health) = replica.health().await else { continue };

@@ -1,12 +1,12 @@
-//! Which stocks an experiment trades.
+//! Chooses the stocks that an experiment uses.
 //!
 //! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds stocks of its own and
-//! removes them afterwards, or it asks before it trades the user's.
+//! removes them afterwards, or it asks before it trades the user's stocks.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_protocol::{Address, ErrorKind};
+use bazaar_protocol::{Address, ErrorKind, api::StockView};
 use bazaar_shop::{Cents, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
@@ -25,12 +25,14 @@ use crate::{
     },
 };
 
-/// The start of the names of own stocks. Random digits follow, so that concurrent experiments do not share any.
+/// The name of each stock that an experiment adds begins with this text. Random hexadecimal digits follow, so that
+/// concurrent experiments use different stocks.
 const PREFIX: &str = "demo-";
 const RANDOM_DIGITS: usize = 6;
-/// Experiments buy about as much as they sell, so this never runs out.
+/// The number of units of a stock that an experiment adds. Experiments buy about as much as they sell, so the stock
+/// does not run out.
 const QUANTITY: u64 = 1_000_000_000;
-/// How long to retry adding or removing a stock. Longer than a failover.
+/// How long to retry adding or removing a stock. This is long enough to outlast a normal failover.
 const RETRY_BUDGET: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Args)]
@@ -47,27 +49,39 @@ pub struct StockArgs {
     own_stocks: bool,
 }
 
-/// What an experiment uses without any of the [`StockArgs`].
+/// Which stocks an experiment uses if the user gives none of the flags in [`StockArgs`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Policy {
-    /// One stock of its own.
+    /// The experiment adds one stock of its own, and fails if it cannot.
     Own,
-    /// Ten stocks of its own. If it cannot add them, for example with only a frontend's URL, it asks.
+    /// The experiment adds ten stocks of its own. If it lacks the access for that, for example because it knows only
+    /// the URL of a frontend, it asks whether it may trade the existing stocks.
     OwnOrAsk,
-    /// The existing stocks, after asking.
+    /// The experiment asks whether it may trade the existing stocks.
     Ask,
-    /// The existing stocks, because it does not trade.
+    /// The experiment does not trade, so it uses the existing stocks without asking.
     ReadOnly,
 }
 
+impl Policy {
+    /// Whether an experiment with this policy can use the stock. Experiments buy and sell without an account, so they
+    /// cannot trade a stock that restricts sellers or accounts. If nobody may sell, they would even buy every unit.
+    fn can_use(self, stock: &StockView) -> bool {
+        self == Self::ReadOnly || (stock.sellers == Sellers::Anyone && stock.max_per_account.is_none())
+    }
+}
+
 impl StockArgs {
-    /// Runs `experiment` with at least one stock. It must return when a signal arrives, so that its own stocks are
-    /// removed. `also` is a second frontend that it uses. `wait` is how long to retry the first request.
+    /// Chooses at least one stock, and calls `experiment` with the chosen stocks. Stocks that were added for this run
+    /// are removed when `experiment` returns. So `experiment` must handle Ctrl-C and other signals by returning.
+    ///
+    /// `second_frontend` is another frontend that the experiment uses. Stocks are added only if that frontend belongs
+    /// to the same cluster. `wait` is how long to retry the first request, which lists the existing stocks.
     pub(super) async fn run<T>(
         &self,
         context: &Context,
         policy: Policy,
-        also: Option<&Frontend>,
+        second_frontend: Option<&Frontend>,
         wait: Duration,
         experiment: impl AsyncFnOnce(Vec<StockName>) -> Result<T>,
     ) -> Result<T> {
@@ -77,70 +91,93 @@ impl StockArgs {
         if policy != Policy::ReadOnly {
             frontend.must_permit_trades().await?;
         }
-        let mut existing: Vec<StockName> = listed.iter().map(|stock| stock.name).collect();
-        if let Some(name) = self.stock.iter().find(|name| !existing.contains(name)) {
-            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
-        }
-        // Experiments buy and sell without an account. Of a stock that nobody may sell, they would buy every unit.
-        let restricted =
-            listed.iter().filter(|stock| stock.sellers != Sellers::Anyone || stock.max_per_account.is_some());
-        let restricted: BTreeSet<StockName> =
-            restricted.filter(|_| policy != Policy::ReadOnly).map(|stock| stock.name).collect();
-        if let Some(name) = self.stock.iter().find(|name| restricted.contains(name)) {
-            let message = format!("cannot trade {name}: it restricts sellers or accounts; use --own-stocks");
-            bail!(CliError::new(Exit::Refused, message));
-        }
         if !self.stock.is_empty() {
+            self.check_named_stocks(&listed, policy)?;
             return experiment(self.stock.clone()).await;
         }
-        if self.own_stocks || (!self.all_stocks && matches!(policy, Policy::Own | Policy::OwnOrAsk)) {
-            match OwnStocks::add(context, also, if policy == Policy::Own { 1 } else { 10 }).await {
-                Ok(own) => {
-                    let result = experiment(own.names.clone()).await;
-                    own.remove().await;
-                    return result;
-                }
-                Err(error) if Exit::of(&error) == Exit::Interrupted => return Err(error),
-                Err(error) if self.own_stocks || policy == Policy::Own || is_outage(&error) => {
-                    let next = if is_outage(&error) {
-                        "see 'bazaar status'"
-                    } else {
-                        "a token needs the scopes admin and trade"
-                    };
-                    let message =
-                        format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
-                    bail!(CliError::new(Exit::of(&error), message));
-                }
-                Err(error) => print_note(&format!("using the existing stocks, because none can be added: {error:#}")),
-            }
+        if let Some(own) = self.add_own_stocks(context, policy, second_frontend).await? {
+            let result = experiment(own.names.clone()).await;
+            own.remove().await;
+            return result;
         }
-        // The stocks of a concurrent experiment would disappear during this one.
-        existing.retain(|name| !is_own_stock(name));
-        ensure!(!existing.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
-        existing.retain(|name| !restricted.contains(name));
-        ensure!(!existing.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
+        let existing = usable_stocks(listed, policy)?;
         if !self.all_stocks && policy != Policy::ReadOnly {
             ask(context, existing.len()).await?;
         }
         experiment(existing).await
     }
+
+    /// Fails if a stock that the user has named with `--stock` is not among the `listed` ones, or cannot be used.
+    fn check_named_stocks(&self, listed: &[StockView], policy: Policy) -> Result<()> {
+        let find = |name: &StockName| listed.iter().find(|stock| stock.name == *name);
+        if let Some(name) = self.stock.iter().find(|name| find(name).is_none()) {
+            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
+        }
+        if let Some(stock) = self.stock.iter().filter_map(find).find(|stock| !policy.can_use(stock)) {
+            let message = format!("cannot trade {}: it restricts sellers or accounts; use --own-stocks", stock.name);
+            bail!(CliError::new(Exit::Refused, message));
+        }
+        Ok(())
+    }
+
+    /// Adds stocks for this run, if the flags or the policy ask for that. Returns `None` if the experiment should use
+    /// the existing stocks instead.
+    async fn add_own_stocks<'a>(
+        &self,
+        context: &'a Context,
+        policy: Policy,
+        second_frontend: Option<&Frontend>,
+    ) -> Result<Option<OwnStocks<'a>>> {
+        let is_default = !self.all_stocks && matches!(policy, Policy::Own | Policy::OwnOrAsk);
+        if !self.own_stocks && !is_default {
+            return Ok(None);
+        }
+        let count = if policy == Policy::Own { 1 } else { 10 };
+        let is_required = self.own_stocks || policy == Policy::Own;
+        match OwnStocks::add(context, second_frontend, count).await {
+            Ok(own) => Ok(Some(own)),
+            Err(error) if Exit::of(&error) == Exit::Interrupted => Err(error),
+            // A short outage must not make an experiment trade the user's stocks.
+            Err(error) if is_required || is_outage(&error) => {
+                let next =
+                    if is_outage(&error) { "see 'bazaar status'" } else { "a token needs the scopes admin and trade" };
+                let message = format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
+                bail!(CliError::new(Exit::of(&error), message));
+            }
+            Err(error) => {
+                print_note(&format!("using the existing stocks, because none can be added: {error:#}"));
+                Ok(None)
+            }
+        }
+    }
 }
 
-/// Whether a name looks like one that an experiment has chosen.
+/// The names of the `listed` stocks that an experiment can use. Fails if there are none.
+fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<StockName>> {
+    // The stocks of a concurrent experiment would disappear during this one.
+    listed.retain(|stock| !is_own_stock(&stock.name));
+    ensure!(!listed.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
+    listed.retain(|stock| policy.can_use(stock));
+    ensure!(!listed.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
+    Ok(listed.iter().map(|stock| stock.name).collect())
+}
+
+/// Whether a name has the form that experiments give to the stocks that they add, such as `demo-3fa91c`.
 fn is_own_stock(name: &StockName) -> bool {
     let digits = name.as_str().strip_prefix(PREFIX).unwrap_or_default();
     digits.len() == RANDOM_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Whether the catalog failed for another reason than a missing permission. A moment's outage must not send an experiment
-/// to the user's stocks.
+/// Whether an attempt to add a stock failed because the service had a problem. A missing permission or a missing
+/// configuration file is not an outage.
 fn is_outage(error: &anyhow::Error) -> bool {
     let is_denied =
         |failure: &Failure| matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
     error.downcast_ref().is_some_and(|failure| !is_denied(failure))
 }
 
-/// Fails if the user does not agree to trades of the existing stocks.
+/// Asks the user whether the experiment may trade `count` existing stocks, and fails if the user declines. Without a
+/// terminal, only prints a warning.
 async fn ask(context: &Context, count: usize) -> Result<()> {
     let stocks = counted(count as u64, "stock");
     let what = format!("buys and sells the {stocks} at {}, and orders are permanent", context.frontend.url());
@@ -155,6 +192,7 @@ async fn ask(context: &Context, count: usize) -> Result<()> {
     Ok(())
 }
 
+/// The stocks that an experiment has added for itself. The experiment must call [`Self::remove`] at its end.
 struct OwnStocks<'a> {
     context: &'a Context,
     catalog: Address,
@@ -162,15 +200,15 @@ struct OwnStocks<'a> {
 }
 
 impl<'a> OwnStocks<'a> {
-    /// Adds all stocks or none.
-    async fn add(context: &'a Context, also: Option<&Frontend>, count: usize) -> Result<Self> {
+    /// Adds `count` stocks. If one of them cannot be added, removes the others and fails.
+    async fn add(context: &'a Context, second_frontend: Option<&Frontend>, count: usize) -> Result<Self> {
         let config = context.cluster()?;
         // The catalog's address comes from the configuration. If a URL belongs to another cluster, the stocks would be
         // added to a cluster that the user did not mean.
         let replicas = Replica::all(&config, context.frontend.caller());
         let healths = join_all(replicas.iter().map(Replica::health)).await;
         must_be_permitted(&healths)?;
-        for frontend in [&context.frontend].into_iter().chain(also) {
+        for frontend in [&context.frontend].into_iter().chain(second_frontend) {
             let id = frontend.cluster_id().await;
             let is_same = healths.iter().flatten().any(|health| health.cluster_id == id);
             ensure!(is_same, "no replica in --config confirms that {} belongs to its cluster", frontend.url());
@@ -184,6 +222,8 @@ impl<'a> OwnStocks<'a> {
         Ok(own)
     }
 
+    /// Lists `count` new stocks, one after the other, and notes their names for the removal. Fails at the first error
+    /// or signal.
     async fn list(&mut self, count: usize) -> Result<()> {
         let mut signals = Signals::handle()?;
         for _ in 0..count {
@@ -192,17 +232,19 @@ impl<'a> OwnStocks<'a> {
             let change = ListingChange::list(Cents::new(100)?, QUANTITY);
             let result = self.change(name, change).await.result;
             // A request with an unknown outcome may have added the stock, so it must be removed too.
-            if result.as_ref().err().is_none_or(|failure| failure.leaves_trade_unknown(false)) {
+            if result.is_ok() || result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
                 self.names.push(name);
             }
             result.with_context(|| format!("catalog at {}", self.catalog))?;
-            // A signal does not cancel the request above, because the removal could then overtake it.
+            // Look for a signal only between requests. If a signal cancelled a request in flight, the removal of the
+            // stock could arrive before that request, and the stock would stay.
             ensure!(signals.next().now_or_never().is_none(), CliError::new(Exit::Interrupted, "interrupted"));
         }
         Ok(())
     }
 
-    /// A failure is only a note, so that it does not hide the result of the experiment.
+    /// Removes all stocks that were added. If a removal fails, this only prints a note, because an error would hide the
+    /// result of the experiment.
     async fn remove(self) {
         let removals = join_all(self.names.iter().map(|name| self.change(*name, ListingChange::Remove))).await;
         for (name, removal) in self.names.iter().zip(removals) {
@@ -214,6 +256,7 @@ impl<'a> OwnStocks<'a> {
         }
     }
 
+    /// Sends a change of one stock to the catalog, and retries it for up to [`RETRY_BUDGET`].
     async fn change(&self, name: StockName, change: ListingChange) -> Attempted<ChangeReceipt> {
         let listing = Listing::new(fresh_key(), name, change);
         let caller = self.context.frontend.caller();

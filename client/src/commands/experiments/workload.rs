@@ -17,9 +17,10 @@ use crate::{
     },
 };
 
-/// Each client has its own connection.
+/// The upper bound of `--clients`. Each client needs a connection, and so a local port and an open file.
 const CLIENTS_MAX: u64 = 10_000;
-/// A client notices the end of the run only after its pause.
+/// The upper bound of `--pause-ms`. A client notices the end of the run only after its pause, so a longer pause would
+/// delay the exit too much.
 const PAUSE_MS_MAX: u64 = 10_000;
 
 const EXAMPLES: &str = "\
@@ -62,10 +63,12 @@ pub struct WorkloadArgs {
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Time limit for lookups and trades, in seconds.
-    #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
+    #[arg(long, default_value_t = 120, value_name = "SECONDS",
+          value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     pub deadline_s: u64,
     /// How long to retry a failed request, in seconds.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
+    #[arg(long, default_value_t = 60, value_name = "SECONDS",
+          value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     pub retry_s: u64,
     /// Append each acknowledged order to this file, for 'bazaar check --records'.
     #[arg(long, value_name = "FILE")]
@@ -81,6 +84,7 @@ fn parse_probability(text: &str) -> Result<f64, String> {
     }
 }
 
+/// Runs `bazaar workload` and prints its report. Fails if the clients found a problem, or after Ctrl-C or SIGHUP.
 pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
     let retry_budget = Duration::from_secs(args.retry_s);
     let lookups = if args.duration_s.is_some() { None } else { Some(args.requests) };

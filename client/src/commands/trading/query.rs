@@ -19,7 +19,7 @@ use crate::{
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar lookup GameStart
+  bazaar query GameStart
   bazaar query GameStart -n 1000        repeat the lookup and show latencies
   bazaar query GameStart --stale        accept an old value while the cluster has no leader
   bazaar query GameStart --output json";

@@ -1,4 +1,4 @@
-//! Generates the requests of one connection.
+//! Makes the requests of a benchmark, and tells from each response how many operations succeeded.
 
 use std::{fmt::Write as _, sync::Arc};
 
@@ -11,39 +11,45 @@ use super::Kind;
 
 /// In a mixed load, every fifth request is a trade.
 const MIXED_PERIOD: u64 = 5;
-/// Appears once in the response to each accepted trade.
+/// The response to a batch contains this text once for each accepted trade. Counting the text is cheaper than parsing
+/// the JSON.
 const RECEIPT_MARK: &str = "\"transaction_number\"";
 
-/// Describes the requests of all connections.
+/// What the generators of all connections need to know to make their requests.
 #[derive(Debug)]
 pub struct LoadSpec {
     pub kind: Kind,
-    /// Sent with every request.
+    /// The headers that every request carries.
     pub headers: HeaderMap,
+    /// The stocks to look up or trade. There must be at least one.
     pub stocks: Vec<StockName>,
-    /// Orders 1 to this number exist.
+    /// The number of the newest order. Order reads choose a random number from 1 to this one. For other kinds of
+    /// request, this is 0.
     pub orders: u64,
     /// Trades per batch.
     pub batch_size: usize,
-    /// Random, to make the keys of this run unique.
+    /// A random number that is part of every idempotency key, so that the keys differ from those of other runs.
     pub run: u64,
 }
 
 /// The result of an answered request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// Accepted trades, or stocks or orders that were read.
+    /// The number of trades that were accepted, or of stocks or orders that were read.
     pub operations: u64,
-    /// A kind of error, and how often it occurred.
+    /// If something failed, a description of the error and the number of failures. That number is above 1 only for a
+    /// batch.
     pub error: Option<(String, u64)>,
 }
 
+/// Makes the requests of one connection.
 #[derive(Debug)]
 pub struct Generator {
     spec: Arc<LoadSpec>,
     /// What all keys of this connection begin with.
     key_prefix: String,
-    /// Number of the next request. Starts with the number of the connection, so that connections use different stocks.
+    /// The index of the next request. It starts at the number of the connection, so that the connections begin with
+    /// different stocks.
     next: u64,
 }
 
@@ -64,11 +70,13 @@ impl Generator {
         }
     }
 
+    /// The stock with this index. Indexes beyond the last stock start again at the first.
     fn stock(&self, index: u64) -> StockName {
         self.spec.stocks[index as usize % self.spec.stocks.len()]
     }
 
-    /// Buys each stock once, and then sells each.
+    /// A request to trade one unit. Consecutive indexes buy each stock once and then sell each stock once, so the
+    /// quantities stay about the same.
     fn trade(&self, index: u64) -> Request<Bytes> {
         let name = self.stock(index);
         let side = alternating(index / self.spec.stocks.len() as u64);
@@ -78,7 +86,8 @@ impl Generator {
         request
     }
 
-    /// Cycles through the stocks, and alternates between buying and selling.
+    /// A request for a batch of trades of one unit each. Its lines go through the stocks in turn, and alternate between
+    /// buying and selling. The next batch swaps the buys and the sells.
     fn batch(&self, index: u64) -> Request<Bytes> {
         let prefix = format!("{}-{index:x}", self.key_prefix);
         let mut body = String::from(r#"{"orders":["#);
@@ -99,12 +108,14 @@ impl Generator {
     }
 
     fn post(&self, path: &str, json: String) -> Request<Bytes> {
-        let mut request = self.get(path.to_owned()).map(|_| json.into());
+        let mut request = self.get(path.to_owned());
+        *request.body_mut() = json.into();
         *request.method_mut() = Method::POST;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         request
     }
 
+    /// Tells from the HTTP status and the body of a response how many operations succeeded, and what failed.
     pub fn outcome(&self, status: u16, body: &[u8]) -> Outcome {
         if status != 200 {
             let error = match serde_json::from_slice::<ErrorBody>(body) {
@@ -123,6 +134,7 @@ impl Generator {
     }
 }
 
+/// A buy for an even index, and a sell for an odd one.
 fn alternating(index: u64) -> Side {
     if index.is_multiple_of(2) { Side::Buy } else { Side::Sell }
 }

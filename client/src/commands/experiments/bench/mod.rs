@@ -1,18 +1,57 @@
-//! `bazaar bench`: measures throughput and latency.
+//! `bazaar bench`: measures how many requests per second a cluster serves, and with what latency.
 //!
-//! The client often shares the machine with the servers, so it must use little CPU time. It fills in prepared requests,
-//! reads responses without copying them, and its threads exchange data only once per second.
+//! The benchmark often runs on the same machine as the servers, so CPU time that it uses is taken from what it
+//! measures. It therefore uses the loop of [`crate::load`] with a client that does as little as possible. This client
+//! keeps one connection, formats JSON as plain text, does not parse successful responses, and never retries. To check
+//! that the responses are correct, use `bazaar workload`.
+//!
+//! # How the parts work together
+//!
+//! ```text
+//! measure ──starts──► Worker (one per thread) ──runs──► BenchClient (one per connection)
+//!    ▲                   │                                 Generator: what to send
+//!    └── ThreadSecond ───┘                                 Target: where to connect
+//!    │   once per second
+//!    ▼
+//! Series ──► BenchReport
+//! ```
+//!
+//! The clients of a thread count their results together. Once per second, the worker sends these counts to the main
+//! thread, and starts again from zero. The [`Series`] adds up the counts of all threads, and keeps one point per
+//! second.
+//!
+//! # Invariants
+//!
+//! - Threads share no counters, so they never wait for each other while they send requests.
+//! - A request counts in the second in which its response arrives. Responses during the warm-up do not count, and
+//!   neither do requests that are unanswered at the end.
+//! - With `--rate`, a latency counts from the time at which the request was due, even if no connection was free then.
+//! - Every trade has a new idempotency key, so the server never answers with the stored outcome of an earlier trade.
+//!
+//! # Example
+//!
+//! ```text
+//! bazaar bench --rate 1000 --threads 2 --connections 4 --duration-s 10
+//!
+//! thread 0   connections 0 and 2   requests are due at 0, 2, 4, ... ms
+//! thread 1   connections 1 and 3   requests are due at 1, 3, 5, ... ms
+//! ```
+//!
+//! After the warm-up of 2 seconds, each thread reports about 500 requests per second, and the report gets ten points of
+//! about 1,000. If the server stalls for 100 ms, about 100 requests become due meanwhile. Their latencies range from
+//! 100 ms down to the usual value. Without `--rate`, only the 4 requests in flight would show the stall.
+//!
+//! # Where to begin
+//!
+//! Read `measure` in this file, and then `worker.rs`.
 
 pub mod generator;
-pub mod pace;
 pub mod report;
 pub mod series;
-pub mod tally;
 pub mod target;
-pub mod worker;
+mod worker;
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,7 +62,6 @@ use bazaar_server::process::open_files;
 use bazaar_shop::StockName;
 use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
 use generator::LoadSpec;
-use pace::Schedule;
 use report::BenchReport;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use rustix::time::{ClockId, clock_gettime};
@@ -37,14 +75,15 @@ use super::stocks::{Policy, StockArgs};
 use crate::{
     api::frontend::{Frontend, explained},
     context::Context,
+    load::pace::Schedule,
     output::{counted, terminal},
 };
 
-/// Each connection uses a local port.
+/// The upper bound of `--connections`. Each connection needs a local port, and Linux offers about 28,000 by default.
 const CONNECTIONS_MAX: u64 = 20_000;
 const THREADS_MAX: u64 = 64;
 const RATE_PER_S_MAX: u64 = 10_000_000;
-/// Capacity of the channel from the threads, which send one message per second each.
+/// The capacity of the channel from the workers to the main thread. Each worker sends one message per second.
 const MESSAGES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
@@ -63,13 +102,11 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// The name of this kind, as the user writes it after `--kind`.
     pub fn name(self) -> String {
         self.to_possible_value().expect("no kind is hidden").get_name().to_owned()
     }
 }
-
-/// Errors by kind.
-pub type Errors = BTreeMap<String, u64>;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -102,7 +139,8 @@ pub struct BenchArgs {
     #[arg(long, value_name = "REQUESTS", value_parser = clap::value_parser!(u64).range(1..=RATE_PER_S_MAX))]
     pub rate: Option<u64>,
     /// Duration of the measurement, in seconds.
-    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, default_value_t = 10, value_name = "SECONDS",
+          value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub duration_s: u64,
     /// Duration of the warm-up before the measurement, in seconds.
     #[arg(long, default_value_t = 2, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=86_400))]
@@ -120,6 +158,7 @@ pub struct BenchArgs {
     pub stocks: StockArgs,
 }
 
+/// Runs `bazaar bench` and prints its report. Fails if any request failed, or if none succeeded.
 pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     if args.headers.iter().any(|(name, _)| name == AUTHORIZATION) {
         context.frontend.access().must_protect_token(context.frontend.url())?;
@@ -134,6 +173,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     Ok(())
 }
 
+/// Starts the workers, and collects their results until the warm-up and the measurement are over.
 async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) -> Result<BenchReport> {
     let frontend = &context.frontend;
     let progress = terminal::live_line(context.printer.format);
@@ -143,16 +183,20 @@ async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) ->
     let begin = Instant::now();
     let start = begin + Duration::from_secs(args.warm_up_s);
     let (sender, mut receiver) = mpsc::channel(MESSAGES_MAX);
-    let worker = |thread| Worker {
-        target: Arc::clone(&target),
-        spec: Arc::clone(&spec),
-        connections: (thread..args.connections).step_by(threads as usize).collect(),
-        schedule: args.rate.map(|rate_per_s| Schedule { begin, rate_per_s, thread, threads }),
-        start,
-        duration_s: args.duration_s,
-        sender: sender.clone(),
-    };
-    let workers: Vec<_> = (0..threads).map(worker).map(|worker| spawn_blocking(|| worker.run())).collect();
+    let mut workers = Vec::new();
+    for thread in 0..threads {
+        let worker = Worker {
+            target: Arc::clone(&target),
+            spec: Arc::clone(&spec),
+            connections: (thread..args.connections).step_by(threads as usize).collect(),
+            schedule: args.rate.map(|rate_per_s| Schedule { begin, rate_per_s, thread, threads }),
+            start,
+            duration_s: args.duration_s,
+            sender: sender.clone(),
+        };
+        workers.push(spawn_blocking(|| worker.run()));
+    }
+    // Now only the workers have senders, so the loop below ends when the last worker does.
     drop(sender);
 
     progress.set_message("warming up");
@@ -172,6 +216,8 @@ async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) ->
     Ok(BenchReport::new(frontend.url(), args, series, cpu))
 }
 
+/// Gathers what the generators need to make requests: the headers, the stocks and, for order reads, the number of the
+/// newest order.
 async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stocks: Vec<StockName>) -> Result<LoadSpec> {
     let orders = match args.kind {
         Kind::Order => frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?,
@@ -193,7 +239,7 @@ fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue)> {
     Ok((name.parse()?, value.trim_matches(' ').parse()?))
 }
 
-/// CPU time of this process, in user mode and in the kernel.
+/// The CPU time that all threads of this process have used so far, in user mode and in the kernel.
 fn process_cpu() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).expect("CPU time is not negative")
 }

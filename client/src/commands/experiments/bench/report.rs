@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::{
-    load::latency::{LatencySummary, ms},
-    output::{Report, table, table_text},
-};
-
 use super::{
-    BenchArgs, Errors, Kind,
+    BenchArgs, Kind,
     series::{Point, Series},
 };
+use crate::{
+    load::{
+        latency::{LatencySummary, ms},
+        stats::{Errors, per_second},
+        table::{ResultRow, results_table},
+    },
+    output::Report,
+};
 
-/// The server kept up with a rate if at most 1 % of the requests, and one more, are unanswered.
-const UNANSWERED_FRACTION: u64 = 100;
-
+/// How a benchmark decided when to send its requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
@@ -26,6 +27,7 @@ pub enum Loop {
     Open,
 }
 
+/// The settings and the results of a benchmark. This is also the JSON output of `bazaar bench`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct BenchReport {
     pub url: String,
@@ -34,29 +36,30 @@ pub struct BenchReport {
     pub load: Loop,
     pub connections: u64,
     pub threads: usize,
-    /// Trades per request, for batches.
+    /// The number of trades in each batch, or `None` if the requests were not batches.
     pub batch_size: Option<usize>,
-    /// The requested duration.
+    /// The duration of the measurement that the user asked for.
     pub duration_s: u64,
     pub warm_up_s: u64,
-    /// The actual duration.
+    /// How long the measurement really took, without the warm-up.
     pub measured_s: f64,
-    /// Answered requests.
+    /// The number of requests that got a response, including error responses.
     pub requests: u64,
     pub requests_per_s: f64,
-    /// Accepted trades, or stocks or orders that were read.
+    /// The number of trades that were accepted, plus the stocks and orders that were read.
     pub operations: u64,
     /// Operations per second.
     pub rate_per_s: f64,
-    /// `--rate`.
+    /// The rate that the user asked for with `--rate`, if any.
     pub wanted_requests_per_s: Option<u64>,
-    /// Whether the server kept up with `--rate`.
+    /// Whether the server kept up with `--rate`. `None` without that flag.
     pub wanted_rate_reached: Option<bool>,
-    /// With `--rate`: requests that were due, but not answered. The latencies do not include them.
+    /// The number of requests that were due during the measurement, minus the number of responses. The latencies do not
+    /// include unanswered requests. `None` without `--rate`.
     pub unanswered: Option<u64>,
     #[serde(flatten)]
     pub latency: LatencySummary,
-    /// CPU time of this client, in user mode and in the kernel.
+    /// The CPU time that the benchmark itself used per answered request, in microseconds.
     pub client_cpu_us_per_request: f64,
     pub errors: Errors,
     /// One point per second.
@@ -64,13 +67,14 @@ pub struct BenchReport {
 }
 
 impl BenchReport {
-    /// `cpu` is the CPU time of this client during the measurement.
+    /// Makes the report of a finished benchmark. `cpu` is the CPU time that this process used during the measurement.
     pub fn new(url: &str, args: &BenchArgs, series: Series, cpu: Duration) -> Self {
         let Series { total, measured, points, .. } = series;
         let measured_s = measured.as_secs_f64();
-        let per_second = |count: u64| count as f64 / measured_s.max(0.001);
         let due = args.rate.map(|rate| rate * args.duration_s);
-        let unanswered = due.map(|due| due.saturating_sub(total.requests));
+        let unanswered = due.map(|due| due.saturating_sub(total.count));
+        let wanted_rate_reached = due.zip(unanswered).map(|(due, unanswered)| kept_up(due, unanswered));
+        let cpu_us = cpu.as_secs_f64() * 1e6;
         Self {
             url: url.to_owned(),
             kind: args.kind,
@@ -81,21 +85,15 @@ impl BenchReport {
             duration_s: args.duration_s,
             warm_up_s: args.warm_up_s,
             measured_s,
-            requests: total.requests,
-            requests_per_s: per_second(total.requests),
+            requests: total.count,
+            requests_per_s: per_second(total.count, measured_s),
             operations: total.operations,
-            rate_per_s: per_second(total.operations),
+            rate_per_s: per_second(total.operations, measured_s),
             wanted_requests_per_s: args.rate,
-            wanted_rate_reached: due
-                .zip(unanswered)
-                .map(|(due, unanswered)| unanswered <= due / UNANSWERED_FRACTION + 1),
+            wanted_rate_reached,
             unanswered,
             latency: total.latencies.summary(),
-            client_cpu_us_per_request: if total.requests == 0 {
-                0.0
-            } else {
-                cpu.as_secs_f64() * 1e6 / total.requests as f64
-            },
+            client_cpu_us_per_request: if total.count == 0 { 0.0 } else { cpu_us / total.count as f64 },
             series: points,
             errors: total.errors,
         }
@@ -105,13 +103,14 @@ impl BenchReport {
         self.errors.values().sum()
     }
 
-    /// Such as `trade` or `batch of 64`.
+    /// The kind of the requests as the table shows it, such as `trade` or `batch of 64`.
     fn kind_text(&self) -> String {
         let kind = self.kind.name();
         self.batch_size.map_or(kind.clone(), |size| format!("{kind} of {size}"))
     }
 
-    /// Describes the load. A second line warns if the server did not keep up.
+    /// A line that names the kind of loop and the rate that was reached. If the server did not keep up with `--rate`, a
+    /// second line warns of that.
     fn load_text(&self) -> Vec<String> {
         let achieved = self.requests_per_s;
         let Some((wanted, unanswered)) = self.wanted_requests_per_s.zip(self.unanswered) else {
@@ -130,26 +129,24 @@ impl BenchReport {
     }
 }
 
+/// Whether the server kept up with a schedule of `due` requests. A few requests are always in flight when a measurement
+/// ends, so 1 % of the requests, plus one, may be unanswered.
+fn kept_up(due: u64, unanswered: u64) -> bool {
+    unanswered <= due / 100 + 1
+}
+
 impl Report for BenchReport {
     fn to_text(&self, colour: bool) -> String {
-        let header = [
-            "KIND",
-            "CONNECTIONS",
-            "RATE/S",
-            "P50 MS",
-            "P90 MS",
-            "P99 MS",
-            "P99.9 MS",
-            "MAX MS",
-            "OPERATIONS",
-            "ERRORS",
-        ];
-        let mut rows = table(&header, colour);
-        let LatencySummary { p50_ms, p90_ms, p99_ms, p999_ms, max_ms, .. } = self.latency;
-        let head = [self.kind_text(), self.connections.to_string(), format!("{:.0}", self.rate_per_s)];
-        let tail = [self.operations.to_string(), self.errors_total().to_string()];
-        rows.add_row(head.into_iter().chain([p50_ms, p90_ms, p99_ms, p999_ms, max_ms].map(ms)).chain(tail));
-        let mut text = table_text(&rows);
+        let row = ResultRow::default()
+            .cell("KIND", self.kind_text())
+            .cell("CONNECTIONS", self.connections)
+            .cell("RATE/S", format!("{:.0}", self.rate_per_s))
+            .percentiles(&self.latency)
+            .cell("P99.9 MS", ms(self.latency.p999_ms))
+            .cell("MAX MS", ms(self.latency.max_ms))
+            .cell("OPERATIONS", self.operations)
+            .cell("ERRORS", self.errors_total());
+        let mut text = results_table([row], colour);
         for line in self.load_text() {
             text += &format!("\n{line}");
         }
@@ -166,24 +163,24 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::commands::experiments::bench::{generator::Outcome, series::ThreadSecond, tally::Tally};
+    use crate::{commands::experiments::bench::series::ThreadSecond, load::stats::RequestStats};
 
     #[derive(Parser)]
-    struct ResultsRecord {
+    struct Words {
         #[command(flatten)]
         args: BenchArgs,
     }
 
     /// A report of two seconds, each with this many responses. The n-th response took n milliseconds.
     fn report(flags: &[&str], responses: u64) -> BenchReport {
-        let args = ResultsRecord::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
+        let args = Words::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
         let mut series = Series::new(1);
         for second in 1..=2 {
-            let mut tally = Tally::default();
+            let mut stats = RequestStats { operations: responses, ..RequestStats::default() };
             for millis in 1..=responses {
-                tally.count(Outcome { operations: 1, error: None }, Duration::from_millis(millis));
+                stats.record(Duration::from_millis(millis));
             }
-            series.add(ThreadSecond { second, elapsed: Duration::from_secs(1), tally });
+            series.add(ThreadSecond { second, elapsed: Duration::from_secs(1), stats });
         }
         BenchReport::new("http://127.0.0.1:8080", &args, series, Duration::from_millis(2))
     }

@@ -4,14 +4,15 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::Serialize;
 
-use crate::load::latency::ms;
+use crate::load::{
+    latency::{LatencySummary, ms},
+    stats::{RequestStats, per_second},
+};
 
-use super::tally::Tally;
-
-/// The results of one second.
+/// The results of all threads in one second of a benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Point {
-    /// 1 is the first second after the warm-up.
+    /// The number of the second. The first second after the warm-up has the number 1.
     pub second: u64,
     /// Operations per second.
     pub rate_per_s: f64,
@@ -24,73 +25,78 @@ pub struct Point {
 #[derive(Debug)]
 pub struct ThreadSecond {
     pub second: u64,
-    /// The actual duration.
+    /// The time over which the thread really counted. It differs from one second if the thread woke up late.
     pub elapsed: Duration,
-    pub tally: Tally,
+    pub stats: RequestStats,
 }
 
-#[derive(Debug)]
+/// The results of a benchmark so far: one point for each second that all threads have reported, and the totals of those
+/// seconds.
+#[derive(Debug, Default)]
 pub struct Series {
     threads: u64,
-    /// Seconds for which some threads have not reported yet: the number of reports, the duration and the sum.
-    incomplete: BTreeMap<u64, (u64, Duration, Tally)>,
-    pub total: Tally,
-    /// Duration of all points.
+    /// The reports for each second that some threads have not reported yet.
+    incomplete: BTreeMap<u64, Vec<ThreadSecond>>,
+    pub total: RequestStats,
+    /// The sum of the real durations of all points.
     pub measured: Duration,
     pub points: Vec<Point>,
 }
 
 impl Series {
     pub fn new(threads: u64) -> Self {
-        let total = Tally::default();
-        let measured = Duration::ZERO;
-        Self { threads, incomplete: BTreeMap::new(), total, measured, points: Vec::new() }
+        Self { threads, ..Self::default() }
     }
 
-    /// Returns a point if this is the last thread to report for a second.
+    /// Adds what one thread has counted in one second. Returns the point of that second if all threads have now
+    /// reported.
     pub fn add(&mut self, part: ThreadSecond) -> Option<Point> {
-        let (reports, elapsed, tally) = self.incomplete.entry(part.second).or_default();
-        *reports += 1;
-        *elapsed = part.elapsed.max(*elapsed);
-        tally.merge(part.tally);
-        if *reports < self.threads {
+        let second = part.second;
+        let parts = self.incomplete.entry(second).or_default();
+        parts.push(part);
+        if (parts.len() as u64) < self.threads {
             return None;
         }
-        let (_, elapsed, tally) = self.incomplete.remove(&part.second)?;
-        let point = point(part.second, elapsed, &tally);
+        let mut elapsed = Duration::ZERO;
+        let mut stats = RequestStats::default();
+        for part in self.incomplete.remove(&second)? {
+            elapsed = elapsed.max(part.elapsed);
+            stats.merge(part.stats);
+        }
+        let LatencySummary { p50_ms, p99_ms, .. } = stats.latencies.summary();
+        let point = Point {
+            second,
+            rate_per_s: per_second(stats.operations, elapsed.as_secs_f64()),
+            p50_ms,
+            p99_ms,
+            errors: stats.failed,
+        };
         self.points.push(point);
         self.measured += elapsed;
-        self.total.merge(tally);
+        self.total.merge(stats);
         Some(point)
     }
 
-    /// A status line with the newest second and the total number of errors.
+    /// The line that shows the user the newest point while the benchmark runs, with the number of errors so far.
     pub fn progress(&self, point: &Point, duration_s: u64) -> String {
         let Point { second, rate_per_s, p50_ms, p99_ms, .. } = point;
         let p50 = ms(*p50_ms);
         let p99 = ms(*p99_ms);
-        let errors = self.total.errors_total();
+        let errors = self.total.failed;
         format!("{second}/{duration_s} s: {rate_per_s:.0}/s, p50 {p50} ms, p99 {p99} ms, {errors} errors")
     }
-}
-
-fn point(second: u64, elapsed: Duration, tally: &Tally) -> Point {
-    let latency = tally.latencies.summary();
-    let rate_per_s = tally.operations as f64 / elapsed.as_secs_f64().max(0.001);
-    Point { second, rate_per_s, p50_ms: latency.p50_ms, p99_ms: latency.p99_ms, errors: tally.errors_total() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::experiments::bench::generator::Outcome;
 
     fn part(second: u64, millis: u64, requests: u64, latency_ms: u64) -> ThreadSecond {
-        let mut tally = Tally::default();
+        let mut stats = RequestStats { operations: requests, ..RequestStats::default() };
         for _ in 0..requests {
-            tally.count(Outcome { operations: 1, error: None }, Duration::from_millis(latency_ms));
+            stats.record(Duration::from_millis(latency_ms));
         }
-        ThreadSecond { second, elapsed: Duration::from_millis(millis), tally }
+        ThreadSecond { second, elapsed: Duration::from_millis(millis), stats }
     }
 
     #[test]
@@ -102,7 +108,7 @@ mod tests {
         assert_eq!((first.second, first.rate_per_s), (1, 40.0));
         assert!((first.p50_ms - 2.0).abs() < 0.01 && (first.p99_ms - 8.0).abs() < 0.01, "{first:?}");
         assert_eq!(series.add(part(2, 1_000, 0, 0)).unwrap().rate_per_s, 10.0);
-        assert_eq!((series.total.requests, series.measured), (60, Duration::from_millis(2_250)));
+        assert_eq!((series.total.count, series.measured), (60, Duration::from_millis(2_250)));
         assert_eq!(series.points.len(), 2);
     }
 
@@ -110,7 +116,7 @@ mod tests {
     fn a_second_without_answers_is_a_point_with_errors() {
         let mut series = Series::new(1);
         let mut empty = part(1, 1_000, 0, 0);
-        empty.tally.error("connection refused".into(), 7);
+        empty.stats.fail("connection refused".into(), 7);
         let point = series.add(empty).unwrap();
         assert_eq!(point, Point { second: 1, rate_per_s: 0.0, p50_ms: 0.0, p99_ms: 0.0, errors: 7 });
         assert_eq!(series.progress(&point, 10), "1/10 s: 0/s, p50 0.00 ms, p99 0.00 ms, 7 errors");

@@ -1,4 +1,4 @@
-//! The frontend to measure.
+//! Opens the connections of a benchmark to the frontend.
 
 use anyhow::{Result, anyhow, ensure};
 use bazaar_server::{CallError, connection::Connection, security::tls::Connector};
@@ -6,17 +6,21 @@ use reqwest::Url;
 
 use crate::api::frontend::Frontend;
 
-/// The address of the frontend.
+/// The address and the TLS settings of the frontend that a benchmark measures.
 #[derive(Debug)]
 pub struct Target {
     /// The value of the `Host` header: host and port, without a user name.
     pub authority: String,
+    /// The name or IP address that the frontend's certificate must contain.
     host: String,
+    /// Where to connect, in the form `host:port`.
     address: String,
     connector: Connector,
 }
 
 impl Target {
+    /// Takes the address from the current URL of the frontend. Fails if the URL has no host, or if it begins with
+    /// `https` and no certificate authority is set.
     pub fn of(frontend: &Frontend) -> Result<Self> {
         let url = frontend.url();
         let parsed = Url::parse(url)?;
@@ -36,6 +40,7 @@ impl Target {
     }
 }
 
+/// The `host:port` part of a URL, without the `user:password@` that can precede it.
 fn host_and_port(url: &Url) -> &str {
     let authority = url.authority();
     authority.rsplit_once('@').map_or(authority, |(_, host)| host)

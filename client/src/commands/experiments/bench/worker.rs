@@ -1,4 +1,4 @@
-//! A client thread with its own runtime and connections. It reports its results once per second.
+//! The threads that send the requests of a benchmark.
 
 use std::{
     cell::RefCell,
@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_server::{CallError, connection::Connection};
+use bazaar_server::connection::Connection;
 use http::header::CONNECTION;
 use tokio::{
     runtime::{Builder, LocalOptions},
@@ -19,135 +19,127 @@ use tokio::{
 
 use super::{
     generator::{Generator, LoadSpec},
-    pace::{Pace, Schedule},
     series::ThreadSecond,
-    tally::Tally,
     target::Target,
 };
+use crate::load::{
+    client::{Client, run_client},
+    pace::{FAILURE_PAUSE, Pace, Schedule},
+    stats::RequestStats,
+};
 
-/// Wait after an error, so that connections do not busy-loop while the server is down.
-const ERROR_PAUSE: Duration = Duration::from_millis(20);
-const SECOND: Duration = Duration::from_secs(1);
-
+/// One thread of a benchmark. It runs one client per connection on a runtime of its own, and reports their results once
+/// per second.
 #[derive(Debug)]
-pub struct Worker {
-    pub target: Arc<Target>,
-    pub spec: Arc<LoadSpec>,
-    /// Numbers of the connections of this thread.
-    pub connections: Vec<u64>,
-    /// `None` for a closed loop.
-    pub schedule: Option<Schedule>,
-    /// When the warm-up ends.
-    pub start: Instant,
-    pub duration_s: u64,
-    pub sender: mpsc::Sender<ThreadSecond>,
+pub(super) struct Worker {
+    pub(super) target: Arc<Target>,
+    pub(super) spec: Arc<LoadSpec>,
+    /// The numbers of the connections that this thread opens. No two threads have the same number.
+    pub(super) connections: Vec<u64>,
+    /// When the requests of this thread are due. With `None`, each connection sends a request as soon as it has the
+    /// response to the previous one.
+    pub(super) schedule: Option<Schedule>,
+    /// When the warm-up ends and the measurement begins.
+    pub(super) start: Instant,
+    pub(super) duration_s: u64,
+    pub(super) sender: mpsc::Sender<ThreadSecond>,
 }
 
 impl Worker {
-    /// Blocks the current thread until the measurement ends.
-    pub fn run(self) -> io::Result<()> {
+    /// Sends requests, and blocks the current thread until the measurement ends or the receiver of the results is
+    /// dropped.
+    pub(super) fn run(self) -> io::Result<()> {
         let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
-        // Requests without a response at the end are dropped with the runtime.
+        // The clients never end by themselves. They are dropped with the runtime, and so are their requests in flight.
         runtime.block_on(self.measure())
     }
 
     async fn measure(self) -> io::Result<()> {
         let pace = Rc::new(Pace::new(self.schedule)?);
-        let tally = Rc::new(RefCell::new(Tally::default()));
+        let stats = Rc::new(RefCell::new(RequestStats::default()));
         for number in &self.connections {
-            let client = Client {
+            let mut client = BenchClient {
                 target: Arc::clone(&self.target),
                 generator: Generator::new(Arc::clone(&self.spec), *number),
-                pace: Rc::clone(&pace),
-                tally: Rc::clone(&tally),
+                stats: Rc::clone(&stats),
                 connection: None,
             };
-            spawn_local(client.run());
+            let pace = Rc::clone(&pace);
+            spawn_local(async move { run_client(&mut client, &pace).await });
         }
         tokio::select! {
-            () = self.report(&tally) => {}
+            () = self.report(&stats) => {}
             // The command was interrupted, and the process cannot exit before this thread ends.
             () = self.sender.closed() => {}
         }
         Ok(())
     }
 
-    async fn report(&self, tally: &RefCell<Tally>) {
+    /// Waits for the end of the warm-up. Then sends the results of each second to the main thread, and resets `stats`.
+    async fn report(&self, stats: &RefCell<RequestStats>) {
         if self.start > Instant::now() {
             sleep_until(self.start.into()).await;
-            // Responses during the warm-up do not count. Requests that are still open do, with their whole latency.
-            tally.take();
+            // Discard the results of the warm-up. A request that is in flight now will count, with its whole latency.
+            stats.take();
         }
         let mut last = Instant::now();
         for second in 1..=self.duration_s {
-            sleep_until((self.start + SECOND * u32::try_from(second).expect("a day has fewer seconds")).into()).await;
+            sleep_until((self.start + Duration::from_secs(second)).into()).await;
             let elapsed = last.elapsed();
             last += elapsed;
-            let part = ThreadSecond { second, elapsed, tally: tally.take() };
-            let sent = self.sender.send(part).await;
-            if sent.is_err() {
+            let part = ThreadSecond { second, elapsed, stats: stats.take() };
+            if self.sender.send(part).await.is_err() {
                 return;
             }
         }
     }
 }
 
-/// One connection, which is reopened after errors.
+/// A client that sends one request in each turn, over a connection of its own. The client never runs out of turns.
 #[derive(Debug)]
-struct Client {
+struct BenchClient {
     target: Arc<Target>,
     generator: Generator,
-    pace: Rc<Pace>,
-    tally: Rc<RefCell<Tally>>,
+    /// The results of the current second, which all clients of the thread share.
+    stats: Rc<RefCell<RequestStats>>,
+    /// `None` at the start, and after the connection has broken or the server has closed it.
     connection: Option<Connection>,
 }
 
-impl Client {
-    /// Sends requests until it is dropped.
-    async fn run(mut self) {
-        loop {
-            match self.connection.take() {
-                Some(connection) => self.send(connection).await,
-                None => self.connect().await,
-            }
-        }
-    }
-
-    async fn connect(&mut self) {
-        match self.target.connect().await {
-            Ok(connection) => self.connection = Some(connection),
-            Err(error) => {
-                self.fail(&error);
-                sleep(ERROR_PAUSE).await;
-            }
-        }
-    }
-
-    async fn send(&mut self, mut connection: Connection) {
-        let start = self.pace.next_start().await;
-        let succeeded = match connection.exchange(self.generator.next_request()).await {
-            Ok(response) => {
-                let latency = start.elapsed();
-                let outcome = self.generator.outcome(response.status().as_u16(), response.body());
-                let succeeded = outcome.error.is_none();
-                let keep_alive = response.headers().get(CONNECTION).is_none_or(|value| value != "close");
-                self.tally.borrow_mut().count(outcome, latency);
-                if keep_alive {
-                    self.connection = Some(connection);
+impl Client for BenchClient {
+    async fn get_ready(&mut self) -> bool {
+        while self.connection.is_none() {
+            match self.target.connect().await {
+                Ok(connection) => self.connection = Some(connection),
+                Err(error) => {
+                    self.stats.borrow_mut().fail(error.to_string(), 1);
+                    sleep(FAILURE_PAUSE).await;
                 }
-                succeeded
             }
+        }
+        true
+    }
+
+    async fn take_turn(&mut self, due: Instant) -> bool {
+        let mut connection = self.connection.take().expect("get_ready has opened a connection");
+        let result = connection.exchange(self.generator.next_request()).await;
+        let latency = due.elapsed();
+        let mut stats = self.stats.borrow_mut();
+        let response = match result {
+            Ok(response) => response,
             Err(error) => {
-                self.fail(&error);
-                false
+                stats.fail(error.to_string(), 1);
+                return false;
             }
         };
-        if !succeeded && self.pace.pauses_after_errors() {
-            sleep(ERROR_PAUSE).await;
+        if response.headers().get(CONNECTION).is_none_or(|value| value != "close") {
+            self.connection = Some(connection);
         }
-    }
-
-    fn fail(&self, error: &CallError) {
-        self.tally.borrow_mut().error(error.to_string(), 1);
+        let outcome = self.generator.outcome(response.status().as_u16(), response.body());
+        stats.record(latency);
+        stats.operations += outcome.operations;
+        let Some((kind, count)) = outcome.error else { return true };
+        stats.fail(kind, count);
+        false
     }
 }

@@ -1,7 +1,43 @@
 //! `bazaar sweep`: measures latencies at different probabilities of a trade, with and without the frontend's cache.
 //!
-//! The frontend without a cache should have its own cluster. A frontend with a cache holds a lease, which delays trades
-//! in the whole cluster, and this is part of the cost of a cache.
+//! The cache makes lookups faster, but a trade of a cached stock must wait until the cache has dropped that stock.
+//! Whether the cache is worth its cost therefore depends on the share of trades. A sweep runs the clients of
+//! `bazaar workload` at several shares, and shows the latencies side by side.
+//!
+//! # How the parts work together
+//!
+//! A *point* is one probability of a trade on one frontend: the one with a cache (`--url`), or the one without
+//! (`--url-uncached`, which is optional). A *measurement* is one load from [`crate::load`] at one point. `measure`
+//! warms up each frontend, and then measures each point several times. [`report`] reduces the measurements of a point
+//! to their median and range, and makes the tables and the charts.
+//!
+//! The frontend without a cache should have a cluster of its own. A frontend with a cache holds a lease, so every trade
+//! in its cluster may have to wait for it. In a shared cluster, that cost of the cache would appear in both results.
+//!
+//! # Invariants
+//!
+//! - Every point is measured once before any point is measured again. Other work on the machine therefore affects all
+//!   points about equally.
+//! - Within one repeat, all points use the same seed.
+//! - A sweep gives all results or none. It fails at the first measurement that is incomplete or finds a problem, and if
+//!   a frontend turns out to have a cache when it should have none, or the reverse.
+//!
+//! # Example
+//!
+//! ```text
+//! bazaar sweep --probs 0,80 --repeats 2 --url-uncached http://127.0.0.1:9080
+//!
+//! warm-up    cache on, cache off
+//! repeat 1   0 % on, 0 % off, 80 % on, 80 % off
+//! repeat 2   0 % on, 0 % off, 80 % on, 80 % off
+//! ```
+//!
+//! These eight measurements give four points. The points at 0 % have latencies only for lookups. Those at 80 % also
+//! have latencies for trades, and for the order reads with which the clients verify their trades.
+//!
+//! # Where to begin
+//!
+//! Read `measure` in this file, and then `Measurements` in `report.rs`.
 
 pub mod report;
 
@@ -10,13 +46,16 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_shop::StockName;
 use clap::Args;
-use report::{Cache, Measurements, Request, SweepReport};
+use report::{Cache, Measurements, SweepReport};
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
     api::frontend::Frontend,
     context::Context,
-    load::{Load, Plan, report::LoadReport},
+    load::{
+        Load, Plan,
+        report::{LoadReport, Request},
+    },
     output::{
         Report,
         exit::{CliError, Exit},
@@ -29,8 +68,10 @@ use crate::{
 const CLIENTS_MAX: u64 = 1_000;
 const REQUESTS_MAX: u64 = 10_000_000;
 const REPEATS_MAX: u64 = 100;
-/// Lookups per client before the first measurement, which open the connections and fill the cache.
+/// The number of lookups that each client makes before the first measurement, to open the connections and fill the
+/// cache.
 const WARM_UP_LOOKUPS: u64 = 100;
+/// If a measurement has not made all its lookups in this time, the sweep fails.
 const MEASUREMENT_TIME_MAX: Duration = Duration::from_secs(600);
 const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
@@ -74,8 +115,11 @@ pub struct SweepArgs {
     pub stocks: StockArgs,
 }
 
+/// Runs `bazaar sweep` and prints its report. With `--out`, also writes the report as JSON and as charts.
 pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
-    args.out.as_deref().map_or(Ok(()), make_folder)?;
+    if let Some(folder) = &args.out {
+        make_folder(folder)?;
+    }
     let uncached = args.url_uncached.as_deref().map(|url| context.at(url)).transpose()?;
     let uncached = uncached.as_ref().map(|context| &context.frontend);
     let sweep = async |stocks| measure(context, uncached, &args, stocks).await;
@@ -91,6 +135,7 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
     Ok(())
 }
 
+/// Warms up each frontend, and then measures every combination of a probability and a frontend `--repeats` times.
 async fn measure(
     context: &Context,
     uncached: Option<&Frontend>,
@@ -117,8 +162,7 @@ async fn measure(
         run_load(frontend, *cache, plan(WARM_UP_LOOKUPS * args.clients, 50, 0), &mut signals).await?;
         points.extend(args.probs.iter().map(|percent| ((*percent, *cache), Measurements::default())));
     }
-    // This order alternates between the caches and spreads out the repeats, so that other load on the machine affects
-    // all points equally.
+    // Measure every point once before repeating any, so that other work on the machine affects all points equally.
     for repeat in 1..=args.repeats {
         for ((percent, cache), measurements) in &mut points {
             let step = format!("{percent} % trades, {}, repeat {repeat} of {}", cache.name(), args.repeats);
@@ -134,7 +178,8 @@ async fn measure(
     Ok(SweepReport { clients, requests, repeats, seed, processors, points })
 }
 
-/// Fails unless the load is complete and correct, and the frontend's cache is as expected.
+/// Runs one load to its end. Fails if the load is interrupted or finds a problem, or if the responses show that the
+/// frontend's cache is not on or off as `cache` says.
 async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut Signals) -> Result<LoadReport> {
     let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));
@@ -143,11 +188,13 @@ async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut S
         print_note(&report.to_text(false));
         bail!(complaint);
     }
-    match (cache, report.cache.hit + report.cache.miss) {
-        (Cache::On, 0) => bail!("the frontend of --url has no cache; start it without --cache-size 0"),
-        (Cache::Off, 1..) => bail!("the frontend of --url-uncached has a cache; start it with --cache-size 0"),
-        _ => Ok(report),
+    // A frontend without a cache marks every lookup as a bypass, and never as a hit or a miss.
+    let has_cache = report.cache.hit + report.cache.miss > 0;
+    match cache {
+        Cache::On => ensure!(has_cache, "the frontend of --url has no cache; start it without --cache-size 0"),
+        Cache::Off => ensure!(!has_cache, "the frontend of --url-uncached has a cache; start it with --cache-size 0"),
     }
+    Ok(report)
 }
 
 #[cfg(test)]

@@ -6,11 +6,15 @@ use bazaar_protocol::status::summary::Spread;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    load::{latency::LatencySummary, report::LoadReport},
+    load::{
+        latency::LatencySummary,
+        report::{LoadReport, Request},
+        table::{ResultRow, results_table},
+    },
     output::{
         Report,
         chart::{Chart, Series, svg_file},
-        counted, table, table_text,
+        counted,
     },
 };
 
@@ -33,30 +37,8 @@ impl Cache {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Request {
-    /// `GET /stocks/{name}`.
-    Lookup,
-    /// `POST /orders`.
-    Trade,
-    /// `GET /orders/{number}`.
-    OrderRead,
-}
-
-impl Request {
-    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::OrderRead];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Lookup => "lookup",
-            Self::Trade => "trade",
-            Self::OrderRead => "order read",
-        }
-    }
-}
-
-/// Latencies of one type of request at one point, over all repeats.
+/// The latencies of one type of request, for one probability on one frontend. Each repeat of the measurement gives one
+/// mean and one value for each percentile. A [`Spread`] is the median and the range of those values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct RequestLatencies {
     /// Number of requests in all repeats.
@@ -78,26 +60,28 @@ pub struct Point {
     pub run_ms: Spread,
     /// Number of retries in all repeats.
     pub retries: u64,
-    /// Without trades (0 %), only lookups.
+    /// The latencies of each type of request that was sent. At a probability of 0 %, there are only lookups.
     pub latencies: BTreeMap<Request, RequestLatencies>,
 }
 
-/// The repeats of one point so far.
+/// Collects the repeated measurements of one [`Point`]. Each list has one value per repeat.
 #[derive(Debug, Default)]
 pub(super) struct Measurements {
     hits_percent: Vec<f64>,
     run_ms: Vec<f64>,
     retries: u64,
-    /// The number of requests and their latencies in each repeat.
+    /// For each type of request, the number of requests and their latencies in each repeat that sent such requests.
     latencies: BTreeMap<Request, Vec<(u64, LatencySummary)>>,
 }
 
 impl Measurements {
+    /// Adds the results of one repeat.
     pub(super) fn add(&mut self, report: &LoadReport) {
         let hits = report.cache.hit as f64 / report.lookup.count.max(1) as f64;
         self.hits_percent.push((hits * 1_000.0).round() / 10.0);
         self.run_ms.push((report.elapsed_s * 1_000.0).round());
-        for (request, stats) in Request::ALL.into_iter().zip([&report.lookup, &report.trade, &report.order_read]) {
+        for request in Request::ALL {
+            let stats = report.stats(request);
             self.retries += stats.retries;
             // A repeat without such requests would count as a latency of 0.
             if stats.count > 0 {
@@ -106,22 +90,37 @@ impl Measurements {
         }
     }
 
-    /// Panics if nothing was added.
+    /// Reduces the repeats to their medians and ranges. Panics if no repeat was added.
     pub(super) fn point(&self, probability_percent: u8, cache: Cache) -> Point {
-        let spread = |values: Vec<f64>| Spread::of(values).expect("there is at least one repeat");
-        let combine = |repeats: &[(u64, LatencySummary)]| RequestLatencies {
-            count: repeats.iter().map(|(count, _)| count).sum(),
-            mean_ms: spread(repeats.iter().map(|(_, latency)| latency.mean_ms).collect()),
-            p50_ms: spread(repeats.iter().map(|(_, latency)| latency.p50_ms).collect()),
-            p99_ms: spread(repeats.iter().map(|(_, latency)| latency.p99_ms).collect()),
-        };
-        let latencies = self.latencies.iter().map(|(request, repeats)| (*request, combine(repeats))).collect();
-        let hits_percent = spread(self.hits_percent.clone());
-        let run_ms = spread(self.run_ms.clone());
-        Point { probability_percent, cache, hits_percent, run_ms, retries: self.retries, latencies }
+        Point {
+            probability_percent,
+            cache,
+            hits_percent: spread(self.hits_percent.iter().copied()),
+            run_ms: spread(self.run_ms.iter().copied()),
+            retries: self.retries,
+            latencies: self.latencies.iter().map(|(request, repeats)| (*request, combine(repeats))).collect(),
+        }
     }
 }
 
+/// Combines the repeats of one type of request. Each repeat is the number of requests and the summary of their
+/// latencies.
+fn combine(repeats: &[(u64, LatencySummary)]) -> RequestLatencies {
+    let summaries = || repeats.iter().map(|(_, summary)| summary);
+    RequestLatencies {
+        count: repeats.iter().map(|(count, _)| count).sum(),
+        mean_ms: spread(summaries().map(|summary| summary.mean_ms)),
+        p50_ms: spread(summaries().map(|summary| summary.p50_ms)),
+        p99_ms: spread(summaries().map(|summary| summary.p99_ms)),
+    }
+}
+
+/// The median and the range of one value from each repeat. Panics if there are no values.
+fn spread(values: impl Iterator<Item = f64>) -> Spread {
+    Spread::of(values).expect("there is at least one repeat")
+}
+
+/// The settings and the results of a sweep. This is also the JSON output of `bazaar sweep`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SweepReport {
     pub clients: u64,
@@ -132,23 +131,24 @@ pub struct SweepReport {
     pub seed: u64,
     /// Number of processors that the client can use.
     pub processors: usize,
-    /// Ordered by probability.
+    /// The results, in ascending order of probability. For each probability, the point with the cache comes first.
     pub points: Vec<Point>,
 }
 
 impl SweepReport {
-    /// An SVG file with charts of the mean and the 99th percentile.
+    /// The text of an SVG file with two charts for one type of request: its mean latency and its 99th percentile.
     pub(super) fn latency_charts(&self, request: Request) -> String {
         let chart = |title: &str, value: fn(&RequestLatencies) -> Spread| {
             self.chart(format!("{title} per {}", request.name()), "latency (ms)", |point| {
                 point.latencies.get(&request).map(value)
             })
         };
-        let charts = [chart("Mean", |of| of.mean_ms), chart("99th percentile", |of| of.p99_ms)];
+        let charts =
+            [chart("Mean", |latencies| latencies.mean_ms), chart("99th percentile", |latencies| latencies.p99_ms)];
         svg_file(&format!("Latency by probability of a trade: {}", request.name()), &charts)
     }
 
-    /// An SVG file with the time of the whole run.
+    /// The text of an SVG file that shows how long a whole measurement took at each probability.
     pub(super) fn run_chart(&self) -> String {
         svg_file(
             "Time of a run by probability of a trade",
@@ -156,17 +156,20 @@ impl SweepReport {
         )
     }
 
-    /// One line with the cache, and one without.
+    /// A chart of the median of `value` over the probability of a trade, with one line for each frontend. Points for
+    /// which `value` returns `None` are left out.
     fn chart(&self, title: String, y_label: &'static str, value: impl Fn(&Point) -> Option<Spread>) -> Chart {
         let mut lines = BTreeMap::new();
         for point in &self.points {
             let line = lines.entry(point.cache).or_insert(Series { name: point.cache.name(), points: Vec::new() });
-            line.points.extend(value(point).map(|value| (f64::from(point.probability_percent), value.median)));
+            if let Some(spread) = value(point) {
+                line.points.push((f64::from(point.probability_percent), spread.median));
+            }
         }
         Chart::new(title, "probability of a trade after a lookup (%)", y_label, lines.into_values().collect())
     }
 
-    /// Describes how the results were measured.
+    /// The line below the tables, which says how the results were measured.
     fn setup(&self) -> String {
         let Self { clients, requests, repeats, processors, .. } = self;
         let repeated = match repeats {
@@ -180,7 +183,23 @@ impl SweepReport {
         )
     }
 
-    /// A single measurement has no range.
+    /// The table row for one type of request at one point, or `None` if no such request was sent at that point.
+    fn latency_row(&self, request: Request, point: &Point) -> Option<ResultRow> {
+        let latencies = point.latencies.get(&request)?;
+        let hits = if request == Request::Lookup { format!("{:.1}", point.hits_percent.median) } else { "-".into() };
+        let row = ResultRow::default()
+            .cell("REQUEST", request.name())
+            .cell("TRADES %", point.probability_percent)
+            .cell("CACHE", point.cache.name())
+            .cell("HITS %", hits)
+            .cell("COUNT", latencies.count)
+            .cell("MEAN MS", self.format(&latencies.mean_ms))
+            .cell("P50 MS", self.format(&latencies.p50_ms))
+            .cell("P99 MS", self.format(&latencies.p99_ms));
+        Some(row)
+    }
+
+    /// Formats a median, followed by its range if each point was measured more than once.
     fn format(&self, spread: &Spread) -> String {
         if self.repeats == 1 { format!("{:.2}", spread.median) } else { format!("{spread:.2}") }
     }
@@ -188,24 +207,17 @@ impl SweepReport {
 
 impl Report for SweepReport {
     fn to_text(&self, colour: bool) -> String {
-        let header = ["REQUEST", "TRADES %", "CACHE", "HITS %", "COUNT", "MEAN MS", "P50 MS", "P99 MS"];
-        let mut rows = table(&header, colour);
+        let mut latencies = Vec::new();
         for request in Request::ALL {
-            for point in &self.points {
-                let Some(latencies) = point.latencies.get(&request) else { continue };
-                let RequestLatencies { count, mean_ms, p50_ms, p99_ms } = latencies;
-                let percent = point.probability_percent.to_string();
-                let hits =
-                    if request == Request::Lookup { format!("{:.1}", point.hits_percent.median) } else { "-".into() };
-                let head = [request.name().into(), percent, point.cache.name().into(), hits, count.to_string()];
-                rows.add_row(head.into_iter().chain([mean_ms, p50_ms, p99_ms].map(|spread| self.format(spread))));
-            }
+            latencies.extend(self.points.iter().filter_map(|point| self.latency_row(request, point)));
         }
-        let mut runs = table(&["TRADES %", "CACHE", "WHOLE RUN MS"], colour);
-        for Point { probability_percent, cache, run_ms, .. } in &self.points {
-            runs.add_row([probability_percent.to_string(), cache.name().into(), format!("{run_ms:.0}")]);
-        }
-        format!("{}\n\n{}\n\n{}", table_text(&rows), table_text(&runs), self.setup())
+        let runs = self.points.iter().map(|point| {
+            ResultRow::default()
+                .cell("TRADES %", point.probability_percent)
+                .cell("CACHE", point.cache.name())
+                .cell("WHOLE RUN MS", format!("{:.0}", point.run_ms))
+        });
+        format!("{}\n\n{}\n\n{}", results_table(latencies, colour), results_table(runs, colour), self.setup())
     }
 }
 
@@ -222,8 +234,8 @@ mod tests {
         let mut measurements = Measurements::default();
         for (lookup_ms, trade_ms) in repeats {
             let mut report = LoadReport::default();
-            (0..2).for_each(|retries| report.lookup.add(&request(retries, *lookup_ms), Duration::ZERO));
-            trade_ms.iter().for_each(|millis| report.trade.add(&request(0, *millis), Duration::ZERO));
+            (0..2).for_each(|retries| report.add(Request::Lookup, &request(retries, *lookup_ms), Duration::ZERO));
+            trade_ms.iter().for_each(|millis| report.add(Request::Trade, &request(0, *millis), Duration::ZERO));
             report.cache.hit = 1;
             measurements.add(&report);
         }

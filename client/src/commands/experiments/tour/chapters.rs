@@ -1,4 +1,4 @@
-//! The chapters, except those about the partition and the majority.
+//! The chapters 1 to 4 and 7 of the tour, and the helpers with which chapters read the state of the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use bazaar_shop::{IdempotencyKey, Quantity, Side};
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::{Tour, about_stock};
+use super::{Tour, buy_arguments, query_arguments};
 use crate::{
     api::{
         admin::{Replica, wait_healthy},
@@ -21,17 +21,20 @@ use crate::{
     load::{Load, Plan, record::RecordFile},
 };
 
+/// The number of units that the first chapter buys.
 const QUANTITY: u64 = 3;
+/// The number of clients that trade while the leader is killed.
 const CLIENTS: u64 = 4;
 /// Clients make at least this many trades before the crash of the leader, and again after it.
 const TRADES_MIN: u64 = 200;
 /// Pause between the trades of a client while the user kills the leader.
 const PAUSE_FOR_USER: Duration = Duration::from_millis(100);
-/// Log entries per request.
+/// How many log entries [`find_entry`] reads with one request.
 const PAGE_ENTRIES: u64 = 1_000;
 
 impl Tour<'_> {
-    /// Returns the order number.
+    /// Chapter 1: sends a trade twice with the same key, to show that only one order is made. Returns the number of
+    /// that order.
     pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
         let stock = self.stock;
         let introduction = format!(
@@ -41,10 +44,10 @@ impl Tour<'_> {
         );
         self.console.chapter("1 of 7: Make a trade", &introduction).await?;
         let quantity = QUANTITY.to_string();
-        let trade = about_stock("buy", &stock, &[&quantity], &["--key", key.as_str()]);
+        let trade = buy_arguments(&stock, &quantity, key);
         self.successful_bazaar(&trade).await?;
         self.successful_bazaar(&trade).await?;
-        self.bazaar(&about_stock("lookup", &stock, &[], &[])).await?;
+        self.bazaar(&query_arguments(&stock)).await?;
 
         let order = self.order_of(key).await?;
         let frontend = &self.context.frontend;
@@ -71,7 +74,8 @@ impl Tour<'_> {
         Ok(number)
     }
 
-    /// `log_end` is the end of the log before the trade with this key.
+    /// Chapter 2: shows the log entry of the first chapter's trade on every replica. That trade had this `key` and made
+    /// order `number`. `log_end` is the index of the last log entry before the trade, where the search begins.
     pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let introduction = format!(
@@ -85,18 +89,15 @@ impl Tour<'_> {
         for Replica { id, .. } in &self.replicas {
             self.show_log(*id, entry.index, 1).await?;
         }
-        let previous = entry.index - 1;
-        let copies = join_all(self.replicas.iter().map(|replica| replica.log(previous, 1))).await;
-        let is_copy =
-            |copy: &&EntryView| (copy.index, copy.term, &copy.items) == (entry.index, entry.term, &entry.items);
-        let equal = copies.iter().flatten().flatten().filter(is_copy).count();
+        let equal = self.count_copies(&entry).await;
         let EntryView { index, term, .. } = entry;
         let count = self.replicas.len();
         let majority = count / 2 + 1;
         let details = format!("{equal} of {count} replicas have log entry {index}");
         self.console.text(&format!(
             "Entry {index} made order {number}, and {equal} of {count} replicas have it.\n\
-             The entry is committed: a majority (a quorum) of at least {majority} replicas has written it to disk. Now it can\n\
+             The entry is committed: a majority (a quorum) of at least {majority} replicas has written it to disk. \
+             Now it can\n\
              never be lost, and only then did the client get its response.\n\
              The entry is from term {term}. A term is the time of one leader. Each election begins a higher one."
         ));
@@ -104,7 +105,16 @@ impl Tour<'_> {
         Ok(())
     }
 
-    /// Returns the killed replica.
+    /// The number of replicas whose log has this entry, with the same index, term and contents. A replica that does not
+    /// answer is not counted.
+    async fn count_copies(&self, entry: &EntryView) -> usize {
+        let pages = join_all(self.replicas.iter().map(|replica| replica.log(entry.index - 1, 1))).await;
+        let copies = pages.into_iter().filter_map(Result::ok).flatten();
+        copies.filter(|copy| copy.index == entry.index && copy.term == entry.term && copy.items == entry.items).count()
+    }
+
+    /// Chapter 3: kills the leader while clients trade, and shows the election of the next leader. Returns the id of
+    /// the killed replica, which stays down.
     pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
         let introduction = "Now the leader gets kill -9 while four clients are trading.\n\
                             The followers notice that it is gone, and hold an election.";
@@ -142,12 +152,14 @@ impl Tour<'_> {
         Ok(leader)
     }
 
-    /// Shows how the successor of the leader of the term `old` was elected, and where its term begins in the log.
-    async fn explain_election(&self, old: u64) -> Result<()> {
+    /// Shows how the current leader was elected after the leader of `old_term` had failed, and the log entry with which
+    /// the new term begins.
+    async fn explain_election(&self, old_term: u64) -> Result<()> {
         let Health { id, term, .. } = self.leader().await?;
-        self.show_elections(old).await;
+        self.show_elections(old_term).await;
         self.console.text(&format!(
-            "Replica {id} began term {term} as a candidate, and asked the others for their votes. With its own vote, it\n\
+            "Replica {id} began term {term} as a candidate, and asked the others for their votes. \
+             With its own vote, it\n\
              got a majority, and so became the leader.\n\
              Each replica has one vote per term, so a term cannot have two leaders.\n\
              A replica refuses its vote if its own log is newer than the candidate's: if it ends in a higher\n\
@@ -165,6 +177,7 @@ impl Tour<'_> {
         Ok(())
     }
 
+    /// Chapter 4: restarts the replica that the previous chapter killed, and checks that it catches up with the others.
     pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
         let introduction = format!(
             "Replica {killed} has missed some entries. When it restarts, it learns of the higher term and becomes\n\
@@ -177,9 +190,7 @@ impl Tour<'_> {
         self.bazaar(&["status", "--wide"]).await?;
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
-        let digests = join_all(self.replicas.iter().map(|replica| replica.digest(number))).await;
-        let digests: Option<Vec<String>> = digests.into_iter().map(|view| view.ok().map(|view| view.digest)).collect();
-        let is_equal = digests.is_some_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1]));
+        let is_equal = self.have_same_orders(number).await;
         let details = format!("compared {number} orders on {} replicas", self.replicas.len());
         self.promise("a restarted replica catches up", is_equal, details);
         self.console.text(&if is_equal {
@@ -190,16 +201,23 @@ impl Tour<'_> {
         Ok(())
     }
 
+    /// Whether all replicas answer, and have the same digest of the orders up to order `number`.
+    async fn have_same_orders(&self, number: u64) -> bool {
+        let answers = join_all(self.replicas.iter().map(|replica| replica.digest(number))).await;
+        let Ok(views) = answers.into_iter().collect::<Result<Vec<_>, _>>() else { return false };
+        views.windows(2).all(|pair| pair[0].digest == pair[1].digest)
+    }
+
+    /// Chapter 7: runs `bazaar check` with a temporary file of all orders that were acknowledged during the tour.
     pub(super) async fn check_all_data(&mut self) -> Result<()> {
         let introduction = "The last command compares the data of all replicas, the catalog and the frontend.\n\
                             It also looks for every order that was acknowledged during this tour.";
         self.console.chapter("7 of 7: Check all data", introduction).await?;
         let path = std::env::temp_dir().join(format!("tour-{:08x}", rand::random::<u32>()));
         let records = RecordFile::open(&path)?;
-        self.acknowledged
-            .iter()
-            .try_for_each(|record| records.append(record, None))
-            .context("cannot save the orders")?;
+        for record in &self.acknowledged {
+            records.append(record, None).context("cannot save the orders")?;
+        }
         let code = self.bazaar(&["check", "--records", &path.to_string_lossy()]).await;
         let _ = std::fs::remove_file(&path);
         let passed = code? == 0;
@@ -213,6 +231,7 @@ impl Tour<'_> {
         Ok(())
     }
 
+    /// Reads the order that the trade with this key has made. Fails if the key is unknown or the trade was rejected.
     pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
         let frontend = &self.context.frontend;
         match frontend.by_key(key).await.map_err(|failure| explained(frontend, &failure))? {
@@ -221,7 +240,8 @@ impl Tour<'_> {
         }
     }
 
-    /// The health of the leader with the highest term.
+    /// The health report of the current leader. If several replicas claim to lead, the one with the highest term is the
+    /// current leader.
     pub(super) async fn leader(&self) -> Result<Health> {
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
@@ -247,8 +267,9 @@ pub(super) async fn find_entry(replica: &Replica, key: &IdempotencyKey, mut afte
     }
 }
 
-/// Whether a key in the log is this one. If the client has a token, the log prefixes its keys with the name of the
-/// token and a control character, which cannot occur in keys.
+/// Whether `logged`, a key as the log shows it, stands for the `key` that the client sent. If the client has a token,
+/// the log puts the name of the token and a control character before the key. The key itself cannot contain a control
+/// character.
 fn has_key(logged: &Value, key: &str) -> bool {
     let prefix = logged.as_str().and_then(|logged| logged.strip_suffix(key));
     prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with(char::is_control))

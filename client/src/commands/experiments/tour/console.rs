@@ -8,9 +8,10 @@ use crate::output::{
     terminal::{print_note, read_line},
 };
 
+/// Prints the text of the tour. With `--output json`, the text goes to standard error.
 pub(super) struct Console {
     pub(super) printer: Printer,
-    /// Whether the user reads along.
+    /// Whether to wait for Enter before the tour goes on. This is false with `--yes`.
     pub(super) pauses: bool,
 }
 
@@ -21,7 +22,7 @@ impl Console {
         self.pause().await
     }
 
-    /// Waits for Enter, if the user reads along.
+    /// Waits for Enter, unless the tour runs without pauses. Fails if standard input ends.
     pub(super) async fn pause(&self) -> Result<()> {
         if self.pauses {
             print_note("\nPress Enter to continue, or Ctrl-C to stop.");
@@ -30,12 +31,13 @@ impl Console {
         Ok(())
     }
 
+    /// Prints a command line after a `$` prompt.
     pub(super) fn command(&self, command: &str) {
         let (bold, normal) = if self.printer.colour { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
         self.text(&format!("{bold}$ {command}{normal}"));
     }
 
-    /// Prints the output of a command.
+    /// Prints the output of a command, indented by two spaces.
     pub(super) fn output(&self, text: &str) {
         for line in text.lines() {
             self.printer.narrate(format!("  {line}").trim_end());

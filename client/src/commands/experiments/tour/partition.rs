@@ -1,4 +1,4 @@
-//! The chapter about a network partition.
+//! Chapter 5 of the tour, which shows what becomes of a log entry that an isolated leader cannot commit.
 
 use anyhow::{Context as _, Result};
 use bazaar_protocol::{
@@ -8,7 +8,7 @@ use bazaar_protocol::{
 };
 use bazaar_shop::IdempotencyKey;
 
-use super::{Tour, about_stock, chapters::find_entry, key_after};
+use super::{Tour, buy_arguments, chapters::find_entry, key_after};
 use crate::{
     api::admin::wait_healthy,
     local_cluster::{Name, Verb, command_line, fault_guard::FaultGuard},
@@ -16,10 +16,13 @@ use crate::{
 
 const TITLE: &str = "5 of 7: Cut the network";
 const QUANTITY: &str = "5";
-/// An isolated leader accepts trades for only about half a second, which a busy machine can miss.
+/// How often the chapter tries to get a trade into the log of an isolated leader. Such a leader accepts trades for only
+/// about half a second, and on a busy machine the trade can arrive later.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Tour<'_> {
+    /// Cuts the leader off from the other replicas, and sends a trade before the leader notices. If the trade does not
+    /// reach the log of that leader, reconnects the leader and tries again.
     pub(super) async fn cut_the_network(&mut self) -> Result<()> {
         let Some(guard) = self.guard else {
             self.console.text(&format!("== {TITLE}\nSkipped: only the replicas of 'bazaar cluster' can be isolated."));
@@ -35,7 +38,7 @@ impl Tour<'_> {
             let key = key_after(log_end);
             self.console.command(&command_line(Verb::Isolate, Name::Replica(id)));
             self.console.output(&guard.inject(id, Verb::Isolate).await?);
-            self.successful_bazaar(&about_stock("buy", &self.stock, &[QUANTITY], &["--key", key.as_str()])).await?;
+            self.successful_bazaar(&buy_arguments(&self.stock, QUANTITY, &key)).await?;
             let order = self.order_of(&key).await?;
             self.acknowledged.push(order.into());
             if let Some(entry) = find_entry(self.replica(id)?, &key, log_end).await? {
@@ -49,7 +52,9 @@ impl Tour<'_> {
         Ok(())
     }
 
-    /// Shows what becomes of `stranded`, the entry that the isolated leader `old` could not commit.
+    /// Shows how the new leader overwrites `stranded`, the log entry that the isolated leader could not commit, when
+    /// the two are connected again. `old` is the health report of the isolated leader from before the cut, and `key` is
+    /// the key of the trade in that entry.
     async fn follow_the_entry(
         &mut self,
         guard: &FaultGuard,
@@ -98,14 +103,16 @@ impl Tour<'_> {
 
         self.bazaar(&["order", "--key", key.as_str()]).await?;
         let number = self.order_of(key).await?.number;
-        self.console
-            .text(&format!("The trade was in the logs of two leaders, and made one order: number {number}. Only committed entries are\n\
+        self.console.text(&format!(
+            "The trade was in the logs of two leaders, and made one order: number {number}. \
+             Only committed entries are\n\
              executed. If both had been committed, the second would have found its key used, and bought nothing.\n\
-             The last chapter checks that no key has two orders."));
+             The last chapter checks that no key has two orders."
+        ));
         Ok(())
     }
 
-    /// Ends the cut, and waits until the replica has the leader's log.
+    /// Reconnects an isolated replica, and waits until it has applied the entries that the leader's log has now.
     async fn heal(&self, guard: &FaultGuard, id: ReplicaId) -> Result<()> {
         self.console.command(&command_line(Verb::Heal, Name::Replica(id)));
         self.console.output(&guard.restore(id).await?);

@@ -1,11 +1,11 @@
-//! The chapter about the majority.
+//! Chapter 6 of the tour, which shows that no trade is acknowledged without a majority of the replicas.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bazaar_protocol::ReplicaId;
 
-use super::{Tour, about_stock, key_after};
+use super::{Tour, buy_arguments, key_after};
 use crate::{api::admin::wait_healthy, output::exit::Exit};
 
 const QUANTITY: &str = "2";
@@ -14,12 +14,15 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Tour<'_> {
+    /// Kills followers until the leader has no majority, and sends a trade, which gets no result. Then restarts the
+    /// followers, and retries the trade with the same key to show that it makes one order.
     pub(super) async fn lose_the_majority(&mut self) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Without {} of {} replicas, the leader cannot commit anything. So the next trade gets no result: its entry\n\
+            "Without {} of {} replicas, the leader cannot commit anything. \
+             So the next trade gets no result: its entry\n\
              may be committed later, or be overwritten. When a majority is back, we retry it with the same key.",
             victims.len(),
             ids.len()
@@ -30,7 +33,7 @@ impl Tour<'_> {
             self.kill(*id).await?;
         }
         let stock = self.stock;
-        let trade = about_stock("buy", &stock, &[QUANTITY], &["--key", key.as_str()]);
+        let trade = buy_arguments(&stock, QUANTITY, &key);
         let code = self.bazaar(&trade).await?;
         self.bazaar(&["status"]).await?;
         self.promise(
@@ -68,7 +71,8 @@ impl Tour<'_> {
     }
 }
 
-/// The fewest followers without which there is no majority, highest ids first.
+/// Chooses the followers to kill: just enough that the remaining replicas are no majority. The choice begins at the end
+/// of `replicas`.
 fn victims(replicas: &[ReplicaId], leader: ReplicaId) -> Vec<ReplicaId> {
     let majority = replicas.len() / 2 + 1;
     let followers = replicas.iter().rev().copied().filter(|id| *id != leader);

@@ -58,7 +58,7 @@ pub struct StocksArgs {
 #[derive(Debug, Subcommand)]
 enum StocksCommand {
     /// List all stocks. This is the default.
-    #[command(after_help = "Examples:\n  bazaar stocks list\n  bazaar stocks list --prefix Game")]
+    #[command(after_help = "Examples:\n  bazaar stocks list --prefix Game")]
     List {
         /// Only stocks whose names begin with this text. Case matters.
         #[arg(long)]

@@ -1,37 +1,43 @@
-//! Decides when to send requests: after the previous response (closed loop) or on a schedule (open loop).
+//! Decides when the next turn of a client is due.
 //!
-//! In an open loop, latencies count from the scheduled time. If the server stalls, the requests after the stall are
-//! late, and their latencies show it. A client that waits with them would hide the stall ("coordinated omission").
+//! In a *closed loop*, a client begins a turn when its previous turn has ended. In an *open loop*, the turns follow a
+//! fixed schedule, and latencies count from the scheduled time. The difference shows when the server stalls. In a
+//! closed loop, each client waits and records one slow request, which hides most of the stall ("coordinated omission").
+//! In an open loop, every request that was due during the stall is late, and its latency shows that.
 
 use std::{
     io,
     time::{Duration, Instant},
 };
 
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::sleep};
 
 use crate::system::Timer;
 
+/// How long a client waits after a failure, so that it does not busy-loop while the server is down.
+pub(crate) const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 const NANOS_PER_S: u128 = 1_000_000_000;
-/// Shortest wait for the next request. Above 20,000 requests per second, a thread therefore sends them in small groups.
-/// The wait counts as latency.
+/// The shortest time for which an open loop sets its timer. Above 20,000 requests per second, several requests become
+/// due during this time, so a thread sends them in small groups. The delay counts as part of their latency.
 const WAIT_MICROS_MIN: u64 = 50;
 
-/// The schedule of one thread. Each thread sends every `threads`-th request of a common schedule.
+/// When the requests of one thread are due in an open loop. The threads take the requests of a common schedule in turn:
+/// with 4 threads, thread 1 sends the requests 1, 5, 9 and so on.
 #[derive(Debug, Clone, Copy)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     /// When the first request of all threads is due.
-    pub begin: Instant,
+    pub(crate) begin: Instant,
     /// Requests per second of all threads together.
-    pub rate_per_s: u64,
+    pub(crate) rate_per_s: u64,
     /// Number of this thread, from 0.
-    pub thread: u64,
-    pub threads: u64,
+    pub(crate) thread: u64,
+    /// The number of threads that share the schedule, at least 1.
+    pub(crate) threads: u64,
 }
 
 impl Schedule {
-    /// When this thread's request with this index is due.
-    pub fn at(&self, index: u64) -> Instant {
+    /// The time at which a request of this thread is due. `index` counts only the requests of this thread, from 0.
+    pub(crate) fn at(&self, index: u64) -> Instant {
         let position = u128::from(self.thread) + u128::from(index) * u128::from(self.threads);
         // Computed from the start, because adding up rounded intervals would drift.
         let nanos = position * NANOS_PER_S / u128::from(self.rate_per_s);
@@ -39,37 +45,52 @@ impl Schedule {
     }
 }
 
+/// Decides when the turns of clients begin. Several clients can share one pace.
 #[derive(Debug)]
-pub enum Pace {
-    Closed,
+pub(crate) enum Pace {
+    /// Each client begins its next turn when its previous turn has ended and `pause` has passed.
+    Closed { pause: Duration },
+    /// Turns are due at fixed times, and the next free client takes the next turn.
     Open(OpenLoop),
 }
 
 impl Pace {
-    /// An open loop if there is a schedule, or else a closed loop.
-    pub fn new(schedule: Option<Schedule>) -> io::Result<Self> {
-        schedule.map_or(Ok(Self::Closed), |schedule| OpenLoop::new(schedule).map(Self::Open))
+    /// An open loop if there is a schedule, or else a closed loop without pauses. Fails if the operating system cannot
+    /// create the timer of an open loop.
+    pub(crate) fn new(schedule: Option<Schedule>) -> io::Result<Self> {
+        match schedule {
+            Some(schedule) => OpenLoop::new(schedule).map(Self::Open),
+            None => Ok(Self::Closed { pause: Duration::ZERO }),
+        }
     }
 
-    /// Waits until the next request is due. Returns the time from which its latency counts.
-    pub async fn next_start(&self) -> Instant {
+    /// Waits until the next turn is due, and returns the time at which it was due. In an open loop that has fallen
+    /// behind its schedule, that time can be long ago.
+    pub(crate) async fn next_start(&self) -> Instant {
         match self {
-            Self::Closed => Instant::now(),
+            Self::Closed { .. } => Instant::now(),
             Self::Open(open) => open.next_start().await,
         }
     }
 
-    /// Whether to pause a connection after an error. With a schedule this is not necessary.
-    pub fn pauses_after_errors(&self) -> bool {
-        matches!(self, Self::Closed)
+    /// Waits between two turns of a client in a closed loop. An open loop does not wait here, because its schedule
+    /// already limits the rate.
+    pub(crate) async fn rest(&self, turn_succeeded: bool) {
+        let Self::Closed { pause } = *self else { return };
+        let pause = if turn_succeeded { pause } else { pause + FAILURE_PAUSE };
+        // Even a sleep of zero can take a millisecond, which is longer than many trades.
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
     }
 }
 
-/// A schedule and the next request on it, which the next free connection takes.
+/// A schedule, and the position of the next request in that schedule.
 #[derive(Debug)]
-pub struct OpenLoop {
+pub(crate) struct OpenLoop {
     schedule: Schedule,
-    /// Free connections queue for this lock. The first one holds it while it waits: the others are due later.
+    /// Free clients queue for this lock. The first client holds the lock while it waits for its request to become due.
+    /// That delays nobody, because the requests of the other clients are due later.
     next: Mutex<NextRequest>,
 }
 

@@ -1,0 +1,63 @@
+//! The counts and latencies that every load collects.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::Serialize;
+
+use super::latency::Latencies;
+
+/// The number of errors of each kind. The key describes the kind, for example `status 503 no_leader`.
+pub type Errors = BTreeMap<String, u64>;
+
+/// Counts and latencies of a group of requests, such as all lookups of a workload or one second of a benchmark.
+#[derive(Debug, Default, Serialize)]
+pub struct RequestStats {
+    /// The number of requests that have a latency. A request counts once, however often it was retried.
+    pub count: u64,
+    /// The number of failures. A request that succeeds when it is retried is not a failure.
+    pub failed: u64,
+    /// The number of attempts that repeated a request.
+    pub retries: u64,
+    /// How long each request took, including its retries.
+    #[serde(flatten)]
+    pub latencies: Latencies,
+    /// The number of accepted trades, plus the stocks and orders that were read. One batch request makes many
+    /// operations. Only `bazaar bench` counts operations.
+    #[serde(skip)]
+    pub operations: u64,
+    /// The failures that were counted with [`Self::fail`], by kind.
+    #[serde(skip)]
+    pub errors: Errors,
+}
+
+impl RequestStats {
+    /// Counts a request that has ended, whether or not the request succeeded.
+    pub fn record(&mut self, latency: Duration) {
+        self.count += 1;
+        self.latencies.record(latency);
+    }
+
+    /// Counts `count` failures of one kind.
+    pub fn fail(&mut self, kind: String, count: u64) {
+        self.failed += count;
+        *self.errors.entry(kind).or_default() += count;
+    }
+
+    /// Adds all counts and latencies of `other` to these.
+    pub fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.failed += other.failed;
+        self.retries += other.retries;
+        self.latencies.merge(&other.latencies);
+        self.operations += other.operations;
+        for (kind, count) in other.errors {
+            *self.errors.entry(kind).or_default() += count;
+        }
+    }
+}
+
+/// The rate of `count` events in `elapsed_s` seconds. A time below a millisecond counts as one millisecond, so that the
+/// result is always finite.
+pub fn per_second(count: u64, elapsed_s: f64) -> f64 {
+    count as f64 / elapsed_s.max(0.001)
+}

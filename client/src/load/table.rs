@@ -1,0 +1,34 @@
+//! The tables in which the commands print their measurements.
+
+use super::latency::{LatencySummary, ms};
+use crate::output::{table, table_text};
+
+/// One row of a table of measurements. Each cell is added together with the heading of its column.
+#[derive(Debug, Default)]
+pub struct ResultRow {
+    headings: Vec<&'static str>,
+    cells: Vec<String>,
+}
+
+impl ResultRow {
+    /// Adds a cell at the right end of the row.
+    pub fn cell(mut self, heading: &'static str, value: impl ToString) -> Self {
+        self.headings.push(heading);
+        self.cells.push(value.to_string());
+        self
+    }
+
+    /// Adds three cells, with the 50th, 90th and 99th percentile of the latencies in milliseconds.
+    pub fn percentiles(self, latency: &LatencySummary) -> Self {
+        self.cell("P50 MS", ms(latency.p50_ms)).cell("P90 MS", ms(latency.p90_ms)).cell("P99 MS", ms(latency.p99_ms))
+    }
+}
+
+/// Formats rows as a table. All rows must have the same columns, because the first row supplies the headings.
+pub fn results_table(rows: impl IntoIterator<Item = ResultRow>, colour: bool) -> String {
+    let mut rows = rows.into_iter().peekable();
+    let Some(first) = rows.peek() else { return String::new() };
+    let mut table = table(&first.headings, colour);
+    table.add_rows(rows.map(|row| row.cells));
+    table_text(&table)
+}
