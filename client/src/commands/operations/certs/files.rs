@@ -1,5 +1,5 @@
-//! Writes keys and certificates. Only the owner can read keys, readers never see half a file, and a failure changes
-//! nothing.
+//! Writes keys and certificates safely. New keys are readable only by their owner. A running process never sees a
+//! half-written replacement, and a failed write leaves the existing files unchanged.
 
 use std::{
     fs::{self, DirBuilder, OpenOptions},
@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+/// A file that is yet to be written, with its content and its permissions.
 #[derive(Debug)]
 pub(crate) struct NewFile {
     path: PathBuf,
@@ -30,7 +31,7 @@ impl NewFile {
         Self { path, text, mode: 0o755 }
     }
 
-    /// Writes it to a new file at `path`.
+    /// Writes the content to `path`, which must not exist yet. Deletes the incomplete file if writing fails.
     fn write_to(&self, path: &Path) -> Result<()> {
         let shown = path.display();
         let file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(path);
@@ -41,7 +42,8 @@ impl NewFile {
     }
 }
 
-/// Cleans up after an error. That error matters more than one from here.
+/// Deletes files that a failed or interrupted write has left behind. Ignores errors, so that they do not hide the
+/// original failure.
 fn remove<'a>(paths: impl IntoIterator<Item = &'a Path>) {
     for path in paths {
         let _ = fs::remove_file(path);
@@ -54,7 +56,7 @@ pub(crate) fn create_private_dir(dir: &Path) -> Result<()> {
     created.with_context(|| format!("cannot create directory {}", dir.display()))
 }
 
-/// Creates all files or none. Fails if one of them exists.
+/// Creates `dir` if necessary, and then all the files or none of them. Fails if one of the files already exists.
 pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
     if let Some(file) = files.iter().find(|file| file.path.symlink_metadata().is_ok()) {
         bail!("{} already exists; choose another directory with --dir", file.path.display());
@@ -97,8 +99,8 @@ pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
     replaced.inspect_err(|_| remove(drafts.iter().map(PathBuf::as_path)))
 }
 
-/// Gives a draft the owner, group and permissions of the file that it replaces. Otherwise a renewal by root would take the
-/// keys away from the services that read them.
+/// Gives the temporary file `draft` the owner, group and permissions of the file that it will replace. Otherwise, after
+/// a renewal by root, the services could no longer read their keys.
 fn keep_readers(file: &NewFile, draft: &Path) -> Result<()> {
     let Ok(old) = file.path.metadata() else { return Ok(()) };
     // Only root can give a file away. For another owner or group, the old permissions could be too wide.

@@ -1,4 +1,4 @@
-//! A certificate authority, and the names in its certificates.
+//! Signs certificates, and reads the host names from existing certificates.
 
 use std::{
     collections::BTreeSet,
@@ -12,24 +12,18 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
-use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, Tag, models::TaggedDerValue, parse_der};
+use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 use super::Subject;
 
-/// Every authority has this name. Two of them differ in their keys.
+/// The common name of every authority that this program creates. Only their keys tell two authorities apart.
 const NAME: &str = "stock bazaar authority";
 const AUTHORITY_DAYS: u32 = 3_650;
 /// Certificates become valid this long before they are created, for machines whose clocks are behind.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// The object identifier of `subjectAltName` (2.5.29.17), encoded.
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-/// Tags of the extensions in a certificate, and of the two kinds of names that `certs` creates (RFC 5280).
-const EXTENSIONS: u64 = 3;
-const DNS_NAME: u64 = 2;
-const IP_ADDRESS: u64 = 7;
-
+/// A certificate authority with its private key.
 pub(crate) struct Issuer {
     params: CertificateParams,
     key: KeyPair,
@@ -41,12 +35,14 @@ impl Issuer {
         Self::of(KeyPair::generate().context("cannot generate a key")?)
     }
 
-    /// Loads an authority that [`Self::new`] created.
+    /// Loads an authority from its private key in PEM format. The key is enough, because all our authorities have the
+    /// same name and settings.
     pub(crate) fn of_key(pem: &str) -> Result<Self> {
         Self::of(KeyPair::from_pem(pem).context("invalid key of the authority")?)
     }
 
-    /// Like [`Self::of_key`], for signing: fails unless the authority is in the file of `trusted` certificates.
+    /// Loads an authority from its private `key` in PEM format, in order to sign with it. Fails unless the file
+    /// `trusted` has the certificate of that authority, because no process would accept its signatures.
     pub(crate) fn trusted_by(key: &str, trusted: &Path) -> Result<Self> {
         let shown = trusted.display();
         let issuer = Self::of_key(key)?;
@@ -54,7 +50,8 @@ impl Issuer {
         let certificates = pem::parse_many(text).with_context(|| format!("invalid certificate in {shown}"))?;
         ensure!(
             certificates.iter().any(|certificate| issuer.owns(certificate.contents())),
-            "{} is not the key of an authority in {shown}, so no process would accept what it signs; put the right key back",
+            "{} is not the key of an authority in {shown}, so no process would accept what it signs; put the \
+             right key back",
             super::AUTHORITY_KEY
         );
         Ok(issuer)
@@ -62,16 +59,16 @@ impl Issuer {
 
     fn of(key: KeyPair) -> Result<Self> {
         let mut params = params(NAME, Vec::new(), AUTHORITY_DAYS)?;
-        // It cannot sign other authorities.
+        // The authority cannot sign other authorities.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(Self { params, key })
     }
 
-    /// Whether a certificate in DER is that of this authority.
+    /// Whether a certificate in DER format has the public key of this authority.
     pub(crate) fn owns(&self, certificate: &[u8]) -> bool {
-        let key = self.key.public_key_raw();
-        certificate.windows(key.len()).any(|part| part == key)
+        parse_x509_certificate(certificate)
+            .is_ok_and(|(_, parsed)| parsed.public_key().subject_public_key.data == self.key.public_key_raw())
     }
 
     pub(crate) fn key_pem(&self) -> String {
@@ -88,6 +85,8 @@ impl Issuer {
         Ok((self.sign(subject, days, &key)?.pem(), key.serialize_pem()))
     }
 
+    /// Creates a certificate for the subject's identity and hosts, with the public part of `key`. It expires in `days`
+    /// days.
     pub(crate) fn sign(&self, subject: &Subject, days: u32, key: &KeyPair) -> Result<Certificate> {
         let names = std::iter::once(subject.identity.dns_name()).chain(subject.hosts.iter().cloned()).collect();
         let mut params = params(&subject.identity.to_string(), names, days)?;
@@ -100,6 +99,8 @@ impl Issuer {
     }
 }
 
+/// Returns the settings of a certificate with the common name `name`, which is valid for the DNS names and IP addresses
+/// in `names` and expires in `days` days.
 fn params(name: &str, names: Vec<String>, days: u32) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(names).context("invalid --host")?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -119,32 +120,21 @@ pub(crate) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
     names_of(certificate.contents()).with_context(|| format!("invalid certificate {shown}"))
 }
 
-fn names_of(certificate: &[u8]) -> ASN1Result<BTreeSet<String>> {
-    let parts = parse_der(certificate, |reader| reader.collect_sequence_of(|part| part.read_der()))?;
-    let signed = parts.first().ok_or(ASN1Error::new(ASN1ErrorKind::Eof))?;
-    let Some(extensions) = sequence(signed)?.into_iter().find(|field| field.tag() == Tag::context(EXTENSIONS)) else {
-        return Ok(BTreeSet::new());
-    };
-    let each = |reader: yasna::BERReader<'_, '_>| reader.collect_sequence_of(|part| part.read_tagged_der());
-    let extensions = parse_der(extensions.value(), |reader| reader.collect_sequence_of(each))?;
-    // An extension is its kind, optionally whether it is critical, and its content.
-    let wanted = extensions.iter().find(|parts| parts.first().is_some_and(|kind| kind.value() == SUBJECT_ALT_NAME));
-    let Some(names) = wanted.and_then(|parts| parts.last()) else { return Ok(BTreeSet::new()) };
-    Ok(sequence(names.value())?.iter().filter_map(name_text).collect())
+fn names_of(certificate: &[u8]) -> Result<BTreeSet<String>> {
+    let (_, parsed) = parse_x509_certificate(certificate)?;
+    let Some(names) = parsed.subject_alternative_name()? else { return Ok(BTreeSet::new()) };
+    Ok(names.value.general_names.iter().filter_map(name_text).collect())
 }
 
-fn sequence(bytes: &[u8]) -> ASN1Result<Vec<TaggedDerValue>> {
-    parse_der(bytes, |reader| reader.collect_sequence_of(|part| part.read_tagged_der()))
-}
-
-fn name_text(name: &TaggedDerValue) -> Option<String> {
-    if name.tag() == Tag::context(DNS_NAME) {
-        return String::from_utf8(name.value().to_vec()).ok();
+/// Returns a DNS name or an IP address as text, and `None` for other kinds of names.
+fn name_text(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or(v6).ok()?.to_string())
+        }
+        _ => None,
     }
-    if name.tag() != Tag::context(IP_ADDRESS) {
-        return None;
-    }
-    let bytes = name.value();
-    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|address| address.to_string())
 }

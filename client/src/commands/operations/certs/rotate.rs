@@ -1,4 +1,5 @@
-//! Replaces the authority in three steps. After each, old and new files work together, so machines can get them one by one.
+//! Replaces the authority in three steps. The files from before a step work together with the files from after it, so
+//! the operator can update one machine at a time.
 
 use std::{fs, path::Path};
 
@@ -21,13 +22,16 @@ pub enum Step {
 }
 
 impl Step {
-    /// Changes the authority's `key` and the file with the `trusted` certificates. After [`Self::Sign`], the caller issues
-    /// the certificates, and then calls [`Self::finish`]. An interrupted step can be repeated.
+    /// Performs this step on the authority's files. `key` is the path of its private key, and `trusted` is the path of
+    /// the CA certificates. An interrupted step can be repeated.
+    ///
+    /// After [`Self::Sign`], the caller must issue the new certificates and then call [`Self::finish`].
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
         let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
         let next_key = key.with_extension("next.key");
         let certificates = pem::parse_many(read(trusted)?)?;
-        let of = |issuer: &Issuer| certificates.iter().find(|certificate| issuer.owns(certificate.contents()));
+        let certificate_of =
+            |issuer: &Issuer| certificates.iter().find(|certificate| issuer.owns(certificate.contents()));
         let trust = |text| files::replace(&[NewFile::public(trusted.to_owned(), text)]);
         match self {
             Self::Trust => {
@@ -35,13 +39,13 @@ impl Step {
                     files::replace(&[NewFile::secret(next_key.clone(), Issuer::new()?.key_pem())])?;
                 }
                 let next = Issuer::of_key(&read(&next_key)?)?;
-                if of(&next).is_none() {
+                if certificate_of(&next).is_none() {
                     trust(format!("{}\n{}", read(trusted)?.trim_end(), next.certificate_pem()?))?;
                 }
             }
             Self::Sign if next_key.exists() => {
                 ensure!(
-                    of(&Issuer::of_key(&read(&next_key)?)?).is_some(),
+                    certificate_of(&Issuer::of_key(&read(&next_key)?)?).is_some(),
                     "the step 'trust' was interrupted; repeat it"
                 );
                 files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
@@ -49,7 +53,7 @@ impl Step {
             Self::Sign => ensure!(certificates.len() > 1, "there is no new authority; begin with the step 'trust'"),
             Self::Retire if next_key.exists() => bail!("the old authority is still in use; run the step 'sign' first"),
             Self::Retire => {
-                let current = of(&Issuer::of_key(&read(key)?)?);
+                let current = certificate_of(&Issuer::of_key(&read(key)?)?);
                 let current = current.with_context(|| format!("{} lacks the current authority", trusted.display()))?;
                 trust(pem::encode_config(current, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))?;
             }
@@ -57,7 +61,9 @@ impl Step {
         Ok(())
     }
 
-    /// Permits [`Self::Retire`], once no certificate of the old authority is left.
+    /// After [`Self::Sign`], deletes the spare copy of the new authority's key. [`Self::Retire`] refuses to run while
+    /// that copy exists, because some certificates may still be signed by the old authority. Does nothing for the other
+    /// steps.
     pub(crate) fn finish(self, key: &Path) -> Result<()> {
         let next_key = key.with_extension("next.key");
         if self == Self::Sign && next_key.exists() {
@@ -66,6 +72,7 @@ impl Step {
         Ok(())
     }
 
+    /// Returns the sentence that tells the operator what to do after this step.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Trust => {

@@ -26,15 +26,18 @@ pub(super) struct Authority {
     verifiers: Reloaded<Vec<u8>, Verifiers>,
 }
 
+/// The verifiers that were built from one version of the authority's file.
 #[derive(Debug, Clone)]
 struct Verifiers {
     of_servers: Arc<dyn ServerCertVerifier>,
     of_clients: Arc<dyn ClientCertVerifier>,
-    /// When the first of the certificates expires, if that can be read.
+    /// The earliest expiry among the CA certificates, or `None` if no expiry could be read.
     not_after: Option<SystemTime>,
 }
 
 impl Verifiers {
+    /// Verifies a chain as a client certificate. If the chain names an identity, also verifies it as a server
+    /// certificate for that identity. `chain` must not be empty.
     fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         // Each process is both a server and a client.
         if let Some(process) = Identity::of(&chain[0]) {
@@ -50,6 +53,8 @@ impl Verifiers {
         }
     }
 
+    /// Builds the verifiers from the PEM `content` of `file`. Skips invalid certificates with a warning, and fails if
+    /// no valid certificate remains.
     fn read(file: &str, content: &[u8]) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         let mut ends = Vec::new();
@@ -83,13 +88,16 @@ impl Authority {
         Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
     }
 
-    /// Checks a certificate as the other processes do.
+    /// Fails if a process that trusts this authority would reject the certificate chain.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<()> {
         self.verifiers.current().check(chain).with_context(|| format!("the authority {} does not accept it", self.file))
     }
 
-    /// Warns and keeps the previous certificates if the file has no valid one, or drops the one that has signed `own`.
-    /// The other processes have certificates from that authority too, so this one would reach nobody.
+    /// Reads the file of CA certificates again. `own` is the certificate chain of this process.
+    ///
+    /// Logs a warning and keeps the previous CA certificates if the file has no valid certificate, or if the file no
+    /// longer has the authority that signed `own`. That authority has signed the certificates of the other processes
+    /// too, so this process could not connect to any of them.
     pub(super) fn reload(&self, own: &[CertificateDer<'_>]) {
         let file = self.file.as_str();
         let parse = |content: &Vec<u8>| {
@@ -107,7 +115,8 @@ impl Authority {
     }
 }
 
-/// Both verifier traits have these methods.
+/// Implements the methods that [`ServerCertVerifier`] and [`ClientCertVerifier`] have in common, by calling the current
+/// verifier in the named field of [`Verifiers`].
 macro_rules! delegate_signatures {
     ($direction:ident) => {
         fn verify_tls12_signature(
@@ -150,7 +159,8 @@ impl ServerCertVerifier for Authority {
 }
 
 impl ClientCertVerifier for Authority {
-    /// Hints only help clients with several certificates, and the returned reference could not change on a reload.
+    /// Tells clients no names of authorities. Only a client with several certificates needs these hints, and a borrowed
+    /// list could not be replaced by a reload.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -9,7 +9,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{Stream, authority::Authority, client_config, http_client, http_client_with, reloading_key::ReloadingKey};
 
-/// Cheap to clone.
+/// The TLS settings for outgoing connections. The default value uses plain TCP. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct Connector(Option<Arc<ClientConfig>>);
 
@@ -22,17 +22,21 @@ impl Connector {
         })))
     }
 
-    /// For programs without listeners. `pair` is a certificate and its key, for servers that require one.
+    /// Creates a connector for a program without listeners, such as `bazaar`. `authority` is the path of the CA
+    /// certificates. `pair` holds the paths of a certificate and its key, for servers that require a client
+    /// certificate.
     pub fn load(authority: String, pair: Option<(String, String)>) -> Result<Self> {
         let pair = pair.map(|(certificate, key)| ReloadingKey::load(certificate, key, None)).transpose()?.map(Arc::new);
         Ok(Self::of(&Arc::new(Authority::load(authority)?), pair.as_ref()))
     }
 
+    /// Whether connections use TLS.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// For HTTP clients with other settings.
+    /// Returns a builder for an HTTP client with these TLS settings. The caller can add other settings, such as
+    /// timeouts.
     pub fn client_builder(&self) -> reqwest::ClientBuilder {
         match &self.0 {
             None => http_client(),
@@ -40,7 +44,8 @@ impl Connector {
         }
     }
 
-    /// Performs the TLS handshake. Fails unless the server's certificate names this host.
+    /// Performs the TLS handshake as a client, and fails unless the server's certificate is valid for `host`. Without
+    /// TLS, returns the stream unchanged.
     pub async fn to_host(&self, stream: TcpStream, host: &str) -> io::Result<Stream> {
         let Some(config) = &self.0 else { return Ok(Stream::Left(stream)) };
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

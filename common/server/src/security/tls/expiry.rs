@@ -1,14 +1,14 @@
-//! Reads when a certificate expires, and warns before.
+//! Reads when a certificate expires, and warns the operator in time.
 
 use std::{
     path::Path,
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, ensure};
 use bazaar_shop::Timestamp;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, Error, KeyUsage};
+use rustls::pki_types::CertificateDer;
+use x509_parser::{parse_x509_certificate, time::ASN1Time};
 
 use super::pem;
 use crate::telemetry::{
@@ -16,18 +16,18 @@ use crate::telemetry::{
     warnings::{self, Topic},
 };
 
+/// A process warns about a certificate that expires in less than this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// Later than the expiry of any certificate, which cannot be after the year 9999.
-const FAR_FUTURE_SECS: u64 = 1 << 38;
 
-/// When the first certificate in a file expires.
+/// Returns the time at which the first certificate in a PEM file expires.
 pub fn of_file(file: &Path) -> Result<SystemTime> {
     let name = file.to_string_lossy();
     let chain = pem::certificates(&name, &pem::read(&name)?)?;
     not_after(&chain[0]).with_context(|| format!("invalid certificate in {name}"))
 }
 
-/// Sets the metric and the warning for a file whose certificates are valid until `not_after`.
+/// Publishes the expiry of the certificates in `file` as a metric. Also sets a warning if `not_after` is past or less
+/// than [`WARNING_PERIOD`] away, and clears the warning otherwise.
 pub(super) fn report(file: &str, not_after: SystemTime) {
     let since_1970 = not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     CERTIFICATE_NOT_AFTER.gauge_of(&[file]).set(since_1970.as_secs_f64());
@@ -41,24 +41,16 @@ pub(super) fn report(file: &str, not_after: SystemTime) {
 
 /// Fails if the certificate has expired, or is not valid yet.
 pub(super) fn check_period(certificate: &CertificateDer<'_>) -> Result<()> {
-    let parsed = EndEntityCert::try_from(certificate).map_err(|error| anyhow!("{error}"))?;
-    // The library checks the period before it looks for an authority.
-    match parsed.verify_for_usage(&[], &[], &[], UnixTime::now(), KeyUsage::server_auth(), None, None) {
-        Err(Error::CertExpired { .. }) => Err(anyhow!("it has expired")),
-        Err(Error::CertNotValidYet { .. }) => Err(anyhow!("it is not valid yet")),
-        _ => Ok(()),
-    }
+    let (_, parsed) = parse_x509_certificate(certificate)?;
+    let now = ASN1Time::now();
+    ensure!(now >= parsed.validity().not_before, "it is not valid yet");
+    ensure!(now <= parsed.validity().not_after, "it has expired");
+    Ok(())
 }
 
+/// Returns the time at which a certificate expires. Fails if the certificate cannot be parsed.
 pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Result<SystemTime> {
-    let parsed = EndEntityCert::try_from(certificate).map_err(|error| anyhow!("{error}"))?;
-    // The library reveals the expiry only in its error for an expired certificate.
-    let far_future = UnixTime::since_unix_epoch(Duration::from_secs(FAR_FUTURE_SECS));
-    match parsed.verify_for_usage(&[], &[], &[], far_future, KeyUsage::server_auth(), None, None) {
-        Err(Error::CertExpired { not_after, .. }) => {
-            Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(not_after.as_secs()))
-        }
-        Err(error) => Err(anyhow!("{error}")),
-        Ok(_) => Err(anyhow!("it never expires")),
-    }
+    let (_, parsed) = parse_x509_certificate(certificate)?;
+    let seconds = u64::try_from(parsed.validity().not_after.timestamp()).context("it expired before 1970")?;
+    Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }

@@ -1,15 +1,16 @@
-//! The identity of a process in its certificate.
+//! Who the holder of a certificate is: a process of the cluster, an operator or a monitor.
 
 use std::{fmt, str::FromStr};
 
 use bazaar_protocol::ReplicaId;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use webpki::EndEntityCert;
+use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 /// Certificates name processes in this domain. The names need no DNS entries.
 const DOMAIN: &str = ".bazaar.internal";
 
+/// The role that a certificate gives its holder. The role decides which internal requests the holder may make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Identity {
     /// All frontends have the same identity.
@@ -22,20 +23,26 @@ pub enum Identity {
     Monitor,
 }
 
-/// The process at the other end of a connection. Requests on internal listeners with TLS have it in their extensions.
+/// The identity of the client at the other end of a connection. On an internal listener with TLS, every request carries
+/// this value in its extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer(pub Identity);
 
 impl Identity {
-    /// The name in the certificate, such as `replica-2.bazaar.internal`.
+    /// Returns the DNS name that stands for this identity in a certificate, such as `replica-2.bazaar.internal`.
     pub fn dns_name(self) -> String {
         format!("{self}{DOMAIN}")
     }
 
-    /// `None` if the certificate names no process, or more than one.
+    /// Reads the identity from the DNS names of a certificate, without verifying the certificate's signature. Returns
+    /// `None` if the certificate cannot be parsed, or does not name exactly one identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let parsed = EndEntityCert::try_from(certificate).ok()?;
-        let mut named = parsed.valid_dns_names().filter_map(|name| name.strip_suffix(DOMAIN)?.parse().ok());
+        let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+        let names = &parsed.subject_alternative_name().ok()??.value.general_names;
+        let mut named = names.iter().filter_map(|name| match name {
+            GeneralName::DNSName(name) => name.strip_suffix(DOMAIN)?.parse().ok(),
+            _ => None,
+        });
         match (named.next(), named.next()) {
             (Some(identity), None) => Some(identity),
             _ => None,

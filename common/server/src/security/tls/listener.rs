@@ -19,9 +19,11 @@ use crate::security::other_sites::{AllowedHosts, ClusterNames};
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// One TLS record. A client that does not read makes us keep this much, where rustls would keep four times as much.
+/// The most bytes that a connection buffers for a client that does not read. This is one TLS record, a quarter of the
+/// default of rustls.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
+/// A TCP listener, with the TLS settings and the host names that apply to its connections.
 #[derive(Debug)]
 pub struct Listener {
     listener: TcpListener,
@@ -45,7 +47,8 @@ impl Listener {
         Self { listener, acceptor: Some(TlsAcceptor { config, identifies_peers }), hosts: AllowedHosts::Any }
     }
 
-    /// The next connection, before its TLS handshake, and the address of its client.
+    /// Waits for the next connection, and returns it with the address of the client. The TLS handshake is left to the
+    /// caller, so that a slow client does not delay the others.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         self.listener.accept().await
     }
@@ -55,13 +58,13 @@ impl Listener {
         &self.hosts
     }
 
-    /// Performs the TLS handshakes, or `None` if the listener has no TLS.
+    /// Returns the acceptor that performs the TLS handshakes of this listener, or `None` if the listener has no TLS.
     pub fn acceptor(&self) -> Option<TlsAcceptor> {
         self.acceptor.clone()
     }
 }
 
-/// Performs TLS handshakes.
+/// Performs the server's side of TLS handshakes.
 #[derive(Debug, Clone)]
 pub struct TlsAcceptor {
     config: Arc<ServerConfig>,
@@ -69,6 +72,7 @@ pub struct TlsAcceptor {
     identifies_peers: bool,
 }
 
+/// Why an accepted connection did not become a TLS connection.
 #[derive(Debug)]
 pub enum HandshakeError {
     /// The client does not use TLS. Nothing was read from the connection.
@@ -83,6 +87,8 @@ impl From<io::Error> for HandshakeError {
 }
 
 impl TlsAcceptor {
+    /// Performs the handshake, and fails if it takes longer than `time_max`. On an internal listener, also returns the
+    /// identity in the client's certificate.
     pub async fn accept(
         &self,
         stream: TcpStream,

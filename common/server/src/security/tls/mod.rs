@@ -1,8 +1,39 @@
 //! TLS for listeners and clients.
 //!
-//! A process loads its files once with [`Tls::load`]. [`Tls::internal`] and [`Tls::public`] create listeners,
-//! [`Tls::caller`] creates the HTTP client for calls between processes, [`Tls::connector`] is for other connections.
-//! Without `[tls]` in the configuration, all of them use plain TCP.
+//! The processes of a cluster may talk over a network that strangers can use too. So each process must know who is at
+//! the other end of a connection. Certificates also expire, and an operator must be able to replace them while clients
+//! trade. Without `[tls]` in the configuration, the same types use plain TCP, so callers need no second code path.
+//!
+//! # How the parts work together
+//!
+//! One certificate authority (CA) signs a certificate for every process. A DNS name in the certificate, such as
+//! `replica-2.bazaar.internal`, is the [`Identity`] of the process. A process loads its files once, with [`Tls::load`],
+//! and then creates all its listeners and connections from that value:
+//!
+//! - [`Tls::internal`] creates a listener for other processes and for operators. Clients must present a certificate.
+//! - [`Tls::public`] creates a listener for the customers of the shop, who present no certificate.
+//! - [`Tls::connector`] opens connections to other processes, and presents the certificate of this process.
+//!
+//! At every handshake, rustls asks `authority.rs` to verify the peer, and `reloading_key.rs` for the certificate to
+//! present. Both reload their files when the files change. [`expiry`] warns 30 days before a certificate expires. This
+//! module only establishes who a peer is. `http/access.rs` decides which requests that peer may make.
+//!
+//! # Invariants
+//!
+//! - A process does not start with a certificate that names another process.
+//! - A reload never replaces working files with files that are invalid, or that would lock this process out.
+//! - Sessions are never resumed, so every new connection is verified against the current CA certificates. A reload
+//!   does not close connections that are already open.
+//!
+//! # Example: a renewal
+//!
+//! ```text
+//! the operator replaces replica-2.key   the key does not match the old certificate, so the old pair stays in use
+//! the operator replaces replica-2.pem   the pair matches, names replica 2 and is signed by the CA, so it is loaded
+//! a frontend connects to replica 2      the handshake uses the new pair; no process was restarted
+//! ```
+//!
+//! Begin reading at [`Tls::load`], and continue with `Files::reload`.
 
 mod authority;
 mod client;
@@ -44,7 +75,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// The base of all HTTP clients: no proxy, and no CA certificates of the system, which may not exist.
+/// Returns a builder for an HTTP client that uses no proxy and trusts no certificate. It does not load the CA
+/// certificates of the system, because a machine may have none.
 pub fn http_client() -> reqwest::ClientBuilder {
     let config = client_config().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     http_client_with(config)
@@ -70,15 +102,17 @@ fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier>
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
     files: Option<Arc<Files>>,
-    /// Without a certificate, a listener has to check these itself.
+    /// The host names in the configuration. A listener without TLS uses them to reject requests for other hosts.
     names: ClusterNames,
 }
 
-/// Each file is reloaded when it changes.
+/// The certificates and keys of a process. Each file is reloaded when it changes.
 #[derive(Debug)]
 struct Files {
     authority: Arc<Authority>,
+    /// The pair for internal listeners and for outgoing connections.
     own: Arc<ReloadingKey>,
+    /// The pair for public listeners. It is the same as `own`, unless the configuration names a public certificate.
     public: Arc<ReloadingKey>,
 }
 
@@ -98,7 +132,8 @@ impl Tls {
         Ok(Self { files: Some(files), names: ClusterNames::default() })
     }
 
-    /// Like [`Self::load`], for a server. Its listeners can also be reached under the names in the configuration.
+    /// Loads the files of a server, like [`Self::load`]. Also notes the host names in the configuration, so that
+    /// listeners without TLS accept requests for those names.
     pub fn of_server(config: &ClusterConfig, process: Identity) -> Result<Self> {
         Ok(Self { names: ClusterNames::of(config), ..Self::load(config.tls.as_ref(), process)? })
     }
@@ -110,6 +145,7 @@ impl Tls {
         }
     }
 
+    /// Whether this process uses TLS.
     pub fn is_on(&self) -> bool {
         self.files.is_some()
     }
@@ -141,13 +177,16 @@ impl Files {
         self.authority.reload(&self.own.current().cert);
         self.own.reload(|chain| self.authority.check(chain));
         if !Arc::ptr_eq(&self.own, &self.public) {
-            // Its authority is one that only the clients know.
+            // Only the clients know the authority of the public certificate, so only its dates can be checked here.
             self.public.reload(|chain| expiry::check_period(&chain[0]));
         }
         self.warn_if_rejected();
     }
 
-    /// A start has no earlier certificate to keep. It does not fail, because the clock may be wrong, and a reload can help.
+    /// Sets a warning if the authority rejects the certificate of this process, and clears the warning otherwise.
+    ///
+    /// A process starts even with a rejected certificate. The cause may be a wrong clock, and the operator can also
+    /// replace the files while the process runs.
     fn warn_if_rejected(&self) {
         let rejection = self.authority.check(&self.own.current().cert).err();
         let text = |error| format!("other processes will reject the certificate of this one: {error:#}");

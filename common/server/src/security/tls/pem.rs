@@ -9,7 +9,7 @@ pub(super) fn read(file: &str) -> Result<Vec<u8>> {
     std::fs::read(file).with_context(|| format!("cannot read {file}"))
 }
 
-/// Returns at least one certificate.
+/// Parses all certificates in the PEM `content` of `file`. Fails if there is none, so the result is never empty.
 pub(super) fn certificates(file: &str, content: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(content).collect();
     let found = found.with_context(|| format!("invalid certificate in {file}"))?;
@@ -21,6 +21,7 @@ pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>> 
     PrivateKeyDer::from_pem_slice(content).with_context(|| format!("no private key in {file}"))
 }
 
+/// Logs a warning if the permissions of a private key give other users access to it.
 pub(super) fn warn_if_readable(file: &str) {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(metadata) = std::fs::metadata(Path::new(file)) else { return };

@@ -7,26 +7,28 @@ use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
     pki_types::CertificateDer,
-    server::{ClientHello, ResolvesServerCert},
+    server::{ClientHello, ParsedCertificate, ResolvesServerCert},
     sign::CertifiedKey,
 };
 
 use super::{Identity, expiry, pem, provider};
 use crate::security::reload::Reloaded;
 
-/// Used by servers, and by clients of servers that request a certificate.
+/// The certificate and private key that a process presents, as a server or as a client. rustls asks for the pair at
+/// every handshake, so a reload takes effect with the next connection.
 #[derive(Debug)]
 pub(super) struct ReloadingKey {
     files: KeyFiles,
-    /// Parsed from the certificate and the key.
+    /// The content of the two files, and the pair that was parsed from that content.
     pair: Reloaded<[Vec<u8>; 2], Arc<CertifiedKey>>,
 }
 
+/// The paths of a certificate and of its private key.
 #[derive(Debug)]
 struct KeyFiles {
     certificate: String,
     key: String,
-    /// The process that the certificate must name. `None` for the certificate of the public listener.
+    /// The process that the certificate must name, or `None` if any name is acceptable.
     process: Option<Identity>,
 }
 
@@ -45,8 +47,10 @@ impl ReloadingKey {
         self.pair.current()
     }
 
-    /// Warns and keeps the previous pair if the files are invalid, which they also are while only one of the two has been
-    /// replaced. A certificate that passes `check` is never replaced by one that does not.
+    /// Reads both files again. If the files are invalid, logs a warning and keeps the previous pair. That also happens
+    /// while an operator has replaced only one of the two files.
+    ///
+    /// If the current certificate passes `check`, the new certificate must pass it too.
     pub(super) fn reload(&self, check: impl Fn(&[CertificateDer<'_>]) -> Result<()>) {
         let Self { files, pair } = self;
         let parse = |content: &_| {
@@ -75,14 +79,17 @@ impl KeyFiles {
         let Self { certificate, key: key_file, .. } = self;
         let chain = pem::certificates(certificate, chain)?;
         let private = pem::key(key_file, key)?;
-        expiry::not_after(&chain[0]).with_context(|| format!("invalid certificate in {certificate}"))?;
+        let invalid = || format!("invalid certificate in {certificate}");
+        // Some well-formed certificates, such as those of X.509 version 1, are of no use to rustls.
+        ParsedCertificate::try_from(&chain[0]).with_context(invalid)?;
+        expiry::not_after(&chain[0]).with_context(invalid)?;
         self.require_identity(&chain[0])?;
         let pair = CertifiedKey::from_der(chain, private, &provider())
             .with_context(|| format!("the private key {key_file} does not match the certificate {certificate}"))?;
         Ok(Arc::new(pair))
     }
 
-    /// Other processes reject a certificate that names another process.
+    /// Fails if the certificate does not name the expected process, because the other processes would reject it.
     fn require_identity(&self, found: &CertificateDer<'_>) -> Result<()> {
         let Some(process) = self.process else { return Ok(()) };
         ensure!(
