@@ -130,11 +130,12 @@ impl fmt::Display for Refusal {
 }
 
 impl RaftEvent {
-    /// The sentence and the category follow from the details.
+    /// Creates an event, and derives its sentence and its category from `details`.
     pub fn new(unix_ms: u64, term: u64, details: EventDetails) -> Self {
         Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
     }
 
+    /// Whether the replica became the leader.
     pub fn is_election(&self) -> bool {
         self.details == EventDetails::Elected
     }
@@ -144,6 +145,7 @@ impl RaftEvent {
         matches!(self.details, EventDetails::StoodForElection | EventDetails::LeaderLost { .. })
     }
 
+    /// Whether the replica, as a new leader, began to accept trades.
     pub fn is_readiness(&self) -> bool {
         self.details == EventDetails::Ready
     }

@@ -10,25 +10,27 @@ pub type UnixMs = f64;
 /// When the steps of a failover happened, according to the new leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Milestones {
-    /// A replica stood for election.
+    /// When the new leader stood for election.
     pub stood: Option<UnixMs>,
+    /// When the new leader won the election.
     pub elected: Option<UnixMs>,
-    /// The new leader had applied an entry of its own term, and accepted trades.
+    /// When the new leader had applied an entry of its own term, and began to accept trades.
     pub ready: Option<UnixMs>,
 }
 
-/// The time without an answered trade, and its parts as far as the events of the new leader show them.
+/// The time during a failover in which no trade was answered, and its four steps, in milliseconds. A step is `None` if
+/// the new leader's events do not show its start or its end.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Gap {
     /// From the last response before the failover to the first one after it.
     pub total_ms: f64,
     /// From the last response until a replica stood for election.
     pub detect_ms: Option<f64>,
-    /// From there until it was elected.
+    /// From the candidacy until the replica was elected.
     pub elect_ms: Option<f64>,
-    /// From there until it had committed an entry of its own term.
+    /// From the election until the new leader had committed an entry of its own term.
     pub first_commit_ms: Option<f64>,
-    /// From there until a trade was answered.
+    /// From that commit until a trade was answered.
     pub re_route_ms: Option<f64>,
 }
 
@@ -48,7 +50,7 @@ impl Milestones {
     }
 }
 
-/// Splits an interruption at the milestones within it.
+/// Divides the interruption from `begin` to `end` into its steps. Ignores milestones outside of the interruption.
 pub fn split((begin, end): (UnixMs, UnixMs), milestones: Milestones) -> Gap {
     // Event times are rounded down, as above.
     let within = |at: Option<f64>| at.filter(|at| (begin - 1.0..=end).contains(at));

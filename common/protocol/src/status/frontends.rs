@@ -1,25 +1,26 @@
-//! Finds the frontends and their faulty links in the reports of the replicas and the catalog. Nobody has to reach a
-//! frontend for that.
+//! Finds the frontends and their faulty links in the reports of the replicas and the catalog. The caller therefore
+//! needs neither a list of the frontends nor a connection to them.
 
 use std::collections::BTreeSet;
 
-use super::health::{FrontendReport, ReplicaReport, newest_leader, unreliable};
+use super::health::{FrontendReport, ReplicaReport, healths, newest_leader, unreliable};
 use crate::api::{
     Health,
     frontends::{FrontendLink, LinkState},
     leases::FrontendStatus,
 };
 
-/// A frontend connects to a replica within this time after both have started.
+/// A frontend connects to a replica within this many milliseconds after both have started.
 const CONNECT_MS_MAX: u64 = 2_500;
 
-/// All frontends that run or have failed, sorted by address. `at_catalog` is the catalog's list, if it gave one.
+/// Returns all frontends that run or have failed, sorted by address. Frontends that have shut down are left out.
+/// `at_catalog` is the catalog's list of frontends, or `None` if the catalog did not respond.
 pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
     let leader = newest_leader(reports);
-    let mut witnesses: Vec<&Health> = reports.iter().filter_map(|report| report.health.as_ref().ok()).collect();
+    let mut witnesses: Vec<&Health> = healths(reports).collect();
     if let Some(leader) = leader {
-        // A follower that is cut off would blame all frontends, and they send nothing to one that does not vote.
-        let faulty = unreliable(&reports.iter().collect::<Vec<_>>(), leader);
+        // A follower that is cut off would blame all frontends, and frontends send nothing to a replica without a vote.
+        let faulty = unreliable(&witnesses, leader);
         let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
         witnesses.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
     }
@@ -54,12 +55,13 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     found
 }
 
-/// Whether a frontend should have connected within this time.
+/// Whether `time_ms` is longer than a frontend needs to connect to a replica.
 fn is_overdue(time_ms: u64) -> bool {
     time_ms > CONNECT_MS_MAX
 }
 
-/// Returns `None` for a frontend that has shut down.
+/// Combines what the `witnesses` report about their links to the frontend at `address`. Returns `None` if that frontend
+/// has shut down.
 fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Option<FrontendReport> {
     let links: Vec<Option<&FrontendLink>> =
         witnesses.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();

@@ -1,4 +1,34 @@
-//! What processes report about themselves, and what follows from it for the cluster.
+//! What processes report about themselves, and what follows from those reports for the cluster.
+//!
+//! Each process knows only its own state and its own links. To say whether the cluster works, or what happened during a
+//! failover, a program must ask several processes and combine their reports. The command `bazaar` and the dashboard
+//! both do that. They send the requests themselves, and share the types and the reasoning in this module.
+//!
+//! # How the parts work together
+//!
+//! - [`health`] decides whether the cluster accepts trades. [`frontends`] prepares one of its inputs: it finds the
+//!   frontends in the reports of the replicas and the catalog.
+//! - [`raft_view`] is the Raft state and the log of one replica. It also compares the logs of several replicas, to tell
+//!   whether an entry is committed.
+//! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] uses the events to divide
+//!   an interruption into steps, and [`summary`] condenses repeated measurements.
+//!
+//! # Invariants
+//!
+//! - Nothing here sends a request or reads a clock. The same reports always give the same result.
+//! - Reports are taken at slightly different times, and some may be missing. Where they disagree, the leader with the
+//!   highest term and the log with the highest commit index take precedence.
+//!
+//! # Example: the leader, replica 3, is killed
+//!
+//! ```text
+//! health, at once      Unavailable: no leader: 2 voting replicas reachable; replica 3 is down (refused), ...
+//! events of replica 2  LeaderLost at 20 ms, Elected at 25 ms, Ready at 28 ms
+//! failover             detect 20 ms, elect 5 ms, first commit 3 ms, and the rest until a trade is answered
+//! health, afterwards   Degraded: replica 2 leads term 8; cannot lose another replica; replica 3 is down (refused)
+//! ```
+//!
+//! Begin reading at [`health`].
 
 pub mod events;
 pub mod failover;

@@ -100,8 +100,9 @@ impl LogView {
         self.committed.is_some_and(|committed| index <= committed.index)
     }
 
-    /// What this log proves about an entry of any replica. A committed entry never changes, so the result stays true
-    /// however old this view is.
+    /// Compares an entry from any replica's log with the committed part of this log. Returns `None` if the entry may
+    /// still be either committed or overwritten. A committed entry never changes, so a result stays true however old
+    /// this view is.
     fn judge(&self, entry: LogPosition) -> Option<EntryState> {
         let committed = self.committed?;
         if entry.index > committed.index {
@@ -124,13 +125,14 @@ impl LogView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EntryState {
-    /// It can never be lost. The replica that holds this copy may not know that yet.
+    /// The entry can never be lost. The replica that holds this copy may not know that yet.
     Committed,
-    /// No replica knows it to be committed. It will be committed or overwritten.
+    /// No replica knows the entry to be committed. It will be either committed or overwritten.
     Uncommitted,
-    /// It contradicts the committed log, and will be overwritten.
+    /// The entry contradicts the committed log, and will be overwritten.
     Conflicting,
-    /// It was committed or replaced long ago. The replicas that knew which have purged that part of their logs.
+    /// The entry was either committed or overwritten long ago. The replicas that could tell have purged that part of
+    /// their logs.
     Unknown,
 }
 
@@ -144,7 +146,8 @@ impl EntryState {
         }
     }
 
-    /// Compares an entry with the committed part of each log.
+    /// Compares an entry with the committed part of each log. A log that gives a definite result takes precedence over
+    /// a log that has purged the index.
     pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
         let findings = logs.into_iter().filter_map(|log| log.judge(entry));
         findings.min_by_key(|state| *state == Self::Unknown).unwrap_or(Self::Uncommitted)
@@ -229,6 +232,7 @@ pub struct StoppedLog {
     pub damage: Option<String>,
 }
 
+/// The vote in a stopped replica's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedVote {
     pub term: u64,

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The median, the smallest and the largest of several measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
     pub median: f64,
@@ -12,7 +13,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// `None` if there are no values.
+    /// Summarizes the values, or returns `None` if there are none.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
@@ -28,7 +29,7 @@ impl Spread {
     }
 }
 
-/// Formats as `2 (1-3)`, with the decimals of the format.
+/// Formats as `median (min-max)`. A precision such as `{:.2}` applies to all three numbers; the default is 0.
 impl fmt::Display for Spread {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let decimals = out.precision().unwrap_or(0);

@@ -2,7 +2,7 @@
 
 use crate::api::{ReplicaProblem, ServiceAddress};
 
-use super::*;
+use super::{diagnosis::LAG_ENTRIES_MAX, wording::format_duration, *};
 
 fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
     let health = Health {

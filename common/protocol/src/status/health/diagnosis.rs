@@ -1,0 +1,295 @@
+//! Decides from the reports of the processes whether the cluster accepts trades, and what is wrong with it.
+
+use std::collections::BTreeMap;
+
+use super::{
+    FrontendReport, ReplicaReport,
+    findings::{Diagnosis, Finding, Process, Verdict},
+    is_removed, is_voter, leader_among, main_cluster, voters_according_to,
+};
+use crate::{
+    ReplicaId,
+    api::{Health, Role},
+};
+
+/// A follower with more unapplied committed entries than this is catching up. Its vote counts for the quorum, but the
+/// cluster cannot afford to lose another replica, because this follower could not take over quickly. Followers under
+/// load lag far less. A learner is promoted at the same lag.
+pub(super) const LAG_ENTRIES_MAX: u64 = 500;
+/// A round trip is reported if it exceeds twice the usual round trip by more than this many milliseconds.
+const FAR_MARGIN_MS: f64 = 30.0;
+/// A disk that needs at least this many milliseconds for a sync is reported as slow. Even a rotating disk needs far
+/// less.
+const SLOW_SYNC_MS: u64 = 100;
+
+/// Looks for the first obstacle to trading, and collects the findings that explain it. The arguments are those of
+/// [`super::assess`].
+pub(super) fn diagnose<'a>(
+    reports: &'a [ReplicaReport],
+    catalog: Option<&'a str>,
+    frontends: &'a [FrontendReport],
+) -> Diagnosis<'a> {
+    if reports.is_empty() {
+        return Diagnosis { verdict: Verdict::NotChecked, findings: Vec::new() };
+    }
+    let replicas = Replicas::of(reports);
+    if let Some(expected) = replicas.lost_cluster() {
+        return Diagnosis { verdict: Verdict::LostCluster { expected }, findings: replicas.absent };
+    }
+    if replicas.absent.is_empty() && replicas.responding.iter().all(|health| health.has_no_data()) {
+        return Diagnosis { verdict: Verdict::NotBootstrapped, findings: Vec::new() };
+    }
+    match leader_among(replicas.responding.iter().copied()) {
+        Some(leader) if leader.ready && replicas.voters.len() >= replicas.quorum() => {
+            replicas.with_ready_leader(leader, catalog, frontends)
+        }
+        _ if replicas.absent.iter().any(|finding| matches!(finding, Finding::Denied { .. })) => {
+            // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
+            // replica can be asked, the caller's credentials are wrong, and the command must fail.
+            let verdict = match frontends.iter().find(|frontend| frontend.takes_trades) {
+                Some(frontend) if !replicas.voters.is_empty() => Verdict::FrontendTrades { address: &frontend.address },
+                _ => Verdict::Denied,
+            };
+            Diagnosis { verdict, findings: replicas.absent }
+        }
+        leader => replicas.without_ready_leader(leader),
+    }
+}
+
+/// The replicas, sorted by what they can do for the cluster. Removed replicas are left out, whether they are down or
+/// still believe that they vote.
+struct Replicas<'a> {
+    reports: &'a [ReplicaReport],
+    /// The number of voting members, including those that are down.
+    members: usize,
+    /// The replicas that respond, except those with the data of another cluster.
+    responding: Vec<&'a Health>,
+    /// The responding replicas that have a vote.
+    voters: Vec<&'a Health>,
+    /// One finding for each voting member that was asked and is not among the responding replicas.
+    absent: Vec<Finding<'a>>,
+}
+
+impl<'a> Replicas<'a> {
+    fn of(reports: &'a [ReplicaReport]) -> Self {
+        let main = main_cluster(reports);
+        let usable = reports.iter().filter_map(|report| usable_health(report, main).ok());
+        let members = voters_according_to(usable, reports);
+        let mut responding = Vec::new();
+        let mut absent = Vec::new();
+        for report in reports {
+            match usable_health(report, main) {
+                Ok(health) if !is_removed(health, &members) => responding.push(health),
+                Err(finding) if members.contains(&report.id) => absent.push(finding),
+                _ => {}
+            }
+        }
+        let voters = responding.iter().copied().filter(|health| is_voter(health)).collect();
+        Self { reports, members: members.len(), responding, voters, absent }
+    }
+
+    fn quorum(&self) -> usize {
+        self.members / 2 + 1
+    }
+
+    /// Returns the ID of a cluster that has run here, if a quorum responds and no responding replica has its data. A
+    /// single empty replica is no sign of a lost cluster: that replica only needs to be replaced.
+    fn lost_cluster(&self) -> Option<&'a str> {
+        let expected = self.responding.iter().find_map(|health| health.expected_cluster_id.as_ref())?;
+        let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_damaged();
+        let is_lost = self.responding.len() >= self.quorum() && !self.responding.iter().any(may_have_data);
+        is_lost.then_some(expected.as_str())
+    }
+
+    /// Whether a quorum remains without the voters that `witness` reports a problem of. `exempt` counts in any case.
+    fn has_quorum_for(&self, witness: &Health, exempt: Option<ReplicaId>) -> bool {
+        let counts = |id| exempt == Some(id) || reported(witness, id).is_none();
+        self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.quorum()
+    }
+
+    /// Diagnoses a cluster that lacks a quorum or a ready leader. `leader` is the newest leader, if there is one.
+    fn without_ready_leader(&self, leader: Option<&'a Health>) -> Diagnosis<'a> {
+        let mut findings = self.absent.clone();
+        // Each replica is named once, if possible with what it knows about itself. Without a ready leader, no other
+        // witness is better than the rest, so the first one is quoted.
+        for &health in &self.responding {
+            let own = reported(health, health.id);
+            findings.extend(if is_voter(health) {
+                own.or_else(|| self.voters.iter().find_map(|witness| reported(witness, health.id)))
+            } else {
+                own.or(Some(Finding::NotVoting(health)))
+            });
+        }
+        findings.extend(self.slow_disks());
+        let reachable = self.voters.len();
+        let verdict = match leader {
+            _ if reachable < self.quorum() => {
+                Verdict::NoQuorum { reachable, members: self.members, quorum: self.quorum() }
+            }
+            Some(leader) if self.has_quorum_for(leader, Some(leader.id)) => Verdict::LeaderNotReady { leader },
+            Some(leader) => Verdict::Stalled { leader },
+            None => {
+                // If some voter sees a quorum without problems, that voter will be elected or will elect another.
+                let can_elect = self.voters.iter().any(|candidate| self.has_quorum_for(candidate, None));
+                if can_elect {
+                    findings.push(Finding::Election);
+                }
+                Verdict::NoLeader { reachable, can_elect }
+            }
+        };
+        Diagnosis { verdict, findings }
+    }
+
+    /// Diagnoses a cluster that has a quorum and a ready leader. Only full disks or the frontends can still prevent
+    /// trades. Otherwise the question is how many more replicas the cluster could lose.
+    fn with_ready_leader(
+        &self,
+        leader: &'a Health,
+        catalog: Option<&'a str>,
+        frontends: &'a [FrontendReport],
+    ) -> Diagnosis<'a> {
+        let mut findings = self.absent.clone();
+        if leader.no_space {
+            findings.extend(self.voters.iter().filter_map(|health| reported(health, health.id)));
+            return Diagnosis { verdict: Verdict::NoSpace { leader }, findings };
+        }
+        let mut unreliable = unreliable(&self.responding, leader);
+        let trading: Vec<&FrontendReport> = frontends.iter().filter(|frontend| frontend.takes_trades).collect();
+        for id in self.voters.iter().map(|health| health.id) {
+            // If a replica that no frontend reaches became the leader, it could serve nobody.
+            let is_missed = trading.iter().any(|frontend| frontend.unreachable.contains(&id));
+            if is_missed && !trading.iter().any(|frontend| frontend.round_trips_ms.contains_key(&id)) {
+                unreliable.entry(id).or_insert(Finding::NoFrontendReaches(id));
+            }
+        }
+        let working = self.voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
+        findings.extend(unreliable.into_values());
+        // The catalog may know only that it has no lease. While the catalog is connected, the leader knows why.
+        let link = leader.catalog.as_ref().filter(|link| catalog.is_none() || link.round_trip_micros.is_some());
+        findings.extend(link.and_then(|link| link.problem.as_deref()).or(catalog).map(Finding::Catalog));
+        for FrontendReport { address, problem, .. } in frontends {
+            findings.extend(problem.as_ref().map(|problem| Finding::Frontend { address, problem }));
+        }
+        if trading.is_empty() {
+            return Diagnosis { verdict: Verdict::NoFrontend { leader }, findings };
+        }
+        if findings.is_empty() {
+            // These links matter only after a failover, so they are mentioned only if nothing else is wrong.
+            let is_cut_off = |health: &Health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some());
+            let cut_off = self.voters.iter().filter(|health| is_cut_off(health));
+            findings.extend(cut_off.map(|health| Finding::CatalogLink(health.id)));
+        }
+        findings.extend(self.slow_disks());
+        findings.extend(long_round_trips(&self.voters, leader, frontends));
+        let leads_for = self.reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
+        let spare = working.saturating_sub(self.quorum());
+        Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare }, findings }
+    }
+
+    fn slow_disks(&self) -> impl Iterator<Item = Finding<'a>> {
+        let slow = self.voters.iter().filter(|health| health.sync_ms >= SLOW_SYNC_MS);
+        slow.map(|health| Finding::SlowDisk { id: health.id, sync_ms: health.sync_ms })
+    }
+}
+
+/// Returns the health of a replica, or the reason why the replica is of no use to the cluster `main`.
+fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a String>) -> Result<&'a Health, Finding<'a>> {
+    let id = report.id;
+    match (&report.health, main) {
+        (Err(reason), _) if report.is_denied => Err(Finding::Denied { id, reason }),
+        (Err(reason), _) => Err(Finding::Down { id, reason }),
+        (Ok(Health { cluster_id: Some(own), .. }), Some(main)) if own != main => {
+            Err(Finding::OtherCluster { id, own, main })
+        }
+        (Ok(health), _) => Ok(health),
+    }
+}
+
+/// Finds the round trips that are much longer than usual. Two replicas are compared with the closest pair of replicas.
+/// The catalog and the frontends usually share the hosts of the replicas, so they are compared with the farthest pair.
+fn long_round_trips<'a>(voters: &[&Health], leader: &Health, frontends: &'a [FrontendReport]) -> Vec<Finding<'a>> {
+    let mut pairs = BTreeMap::new();
+    for health in voters {
+        for (&other, &ms) in &health.round_trips_ms {
+            let longer = pairs.entry((health.id.min(other), health.id.max(other))).or_insert(ms);
+            *longer = longer.max(ms);
+        }
+    }
+    let mut findings = Vec::new();
+    let mut compare = |from, to, round_trip_ms: f64, usual_ms: f64| {
+        if round_trip_ms > 2.0 * usual_ms + FAR_MARGIN_MS {
+            findings.push(Finding::Far { from, to, round_trip_ms });
+        }
+    };
+    let shortest = pairs.values().copied().fold(f64::INFINITY, f64::min);
+    for (&(from, to), &ms) in &pairs {
+        compare(Process::Replica(from), Process::Replica(to), ms, shortest);
+    }
+    let longest = pairs.values().copied().fold(0.0, f64::max);
+    let to_catalog = |health: &Health| Some((health.id, health.catalog.as_ref()?.round_trip_ms()?));
+    let links = voters.iter().copied().chain([leader]).filter_map(to_catalog);
+    if let Some((id, ms)) = links.max_by(|a, b| a.1.total_cmp(&b.1)) {
+        compare(Process::Catalog, Process::Replica(id), ms, longest);
+    }
+    for frontend in frontends {
+        let from = Process::Frontend(&frontend.address);
+        if let Some((&id, &ms)) = frontend.round_trips_ms.iter().max_by(|a, b| a.1.total_cmp(b.1)) {
+            compare(from, Process::Replica(id), ms, longest);
+        }
+        if let Some(ms) = frontend.catalog_round_trip_ms {
+            compare(from, Process::Catalog, ms, longest);
+        }
+    }
+    findings
+}
+
+/// Finds the replicas that respond, but could not keep the cluster running if another replica were lost. Returns the
+/// reason for each.
+pub(in crate::status) fn unreliable<'a>(
+    healths: &[&'a Health],
+    leader: &'a Health,
+) -> BTreeMap<ReplicaId, Finding<'a>> {
+    let mut found = BTreeMap::new();
+    for health in healths {
+        if let Some(finding) = reported(health, health.id).or_else(|| not_following(health, leader)) {
+            found.insert(health.id, finding);
+        }
+    }
+    // Followers that cannot reach each other could not elect a new leader. Only reliable witnesses count, because a
+    // replica that is cut off blames all the others.
+    for witness in healths {
+        if found.contains_key(&witness.id) {
+            continue;
+        }
+        for health in healths {
+            if let Some(finding) = reported(witness, health.id) {
+                found.entry(health.id).or_insert(finding);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the first problem that `witness` reports about the replica `id`, which may be the witness itself.
+fn reported(witness: &Health, id: ReplicaId) -> Option<Finding<'_>> {
+    witness.problems.iter().find(|found| found.id == id).map(|found| Finding::Reported(&found.problem))
+}
+
+/// Returns why a replica does not follow the leader closely. Returns `None` if it does, or if it is the leader.
+fn not_following<'a>(replica: &'a Health, leader: &'a Health) -> Option<Finding<'a>> {
+    let id = replica.id;
+    let lag = leader.committed.max(replica.committed).unwrap_or(0).saturating_sub(replica.applied.unwrap_or(0));
+    if id == leader.id {
+        None
+    } else if replica.role != Role::Follower || replica.leader != Some(leader.id) {
+        Some(Finding::NotFollowing { replica, leader: leader.id })
+    } else if lag > LAG_ENTRIES_MAX {
+        Some(Finding::CatchingUp { id, lag })
+    } else if let Some(finding) = reported(leader, id) {
+        Some(finding)
+    } else if !replica.ready {
+        Some(Finding::NotKeepingUp(id))
+    } else {
+        None
+    }
+}
