@@ -178,7 +178,8 @@ impl Context {
             let shown = self.config.display();
             let message = format!(
                 "this command controls processes on this machine, but those of {shown} run on others; use \
-                 'bazaar status', and systemctl on the hosts"
+                 {}, and systemctl on the hosts",
+                advice::quoted("status")
             );
             bail!(CliError::new(Exit::Usage, message));
         }

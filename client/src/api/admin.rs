@@ -23,7 +23,10 @@ use tokio::time::timeout;
 
 use crate::{
     api::frontend::{get_json, post_json, send, successful},
-    output::exit::{CliError, Exit, Failure},
+    output::{
+        advice,
+        exit::{CliError, Exit, Failure},
+    },
 };
 
 /// The timeout of small reads, such as health and membership. It is short, so that one paused process does not delay
@@ -92,7 +95,7 @@ impl Replica {
             if Instant::now() >= deadline {
                 bail!(CliError::new(
                     Exit::Unavailable,
-                    format!("replica {} does not catch up; see 'bazaar status'", self.id)
+                    format!("replica {} does not catch up; see {}", self.id, advice::quoted("status"))
                 ));
             }
             tokio::time::sleep(HEALTHY_POLL_INTERVAL).await;
@@ -260,7 +263,10 @@ pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec
 /// replicas to catch up, because an isolated replica never would.
 pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliError> {
     let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) else { return Ok(()) };
-    Err(CliError::new(Exit::Unavailable, format!("replica {id} is isolated; reconnect it with: bazaar cluster heal")))
+    Err(CliError::new(
+        Exit::Unavailable,
+        format!("replica {id} is isolated; reconnect it with: {}", advice::command("cluster heal")),
+    ))
 }
 
 /// Waits up to a minute until one replica leads and all others have caught up with it. Returns the leader's id.
@@ -274,7 +280,10 @@ pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
             Ok(leader) => return Ok(leader),
             Err(problem) if Instant::now() >= deadline => {
                 let seconds = HEALTHY_TIMEOUT.as_secs();
-                let message = format!("the cluster is not healthy after {seconds} s: {problem}; see 'bazaar status'");
+                let message = format!(
+                    "the cluster is not healthy after {seconds} s: {problem}; see {}",
+                    advice::quoted("status")
+                );
                 bail!(CliError::new(Exit::Unavailable, message))
             }
             Err(_) => tokio::time::sleep(HEALTHY_POLL_INTERVAL).await,

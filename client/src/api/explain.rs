@@ -5,7 +5,7 @@ use bazaar_protocol::{ApiError, ErrorKind};
 use crate::{
     api::frontend::Frontend,
     output::{
-        counted,
+        advice, counted,
         exit::{CliError, Failure},
     },
 };
@@ -20,16 +20,18 @@ pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     match failure {
         Failure::Refused => {
-            format!("cannot connect to {url}; start a cluster with 'bazaar cluster start', or check --url")
+            format!("cannot connect to {url}; start a cluster with {}, or check --url", advice::quoted("cluster start"))
         }
-        Failure::Timeout => format!("no response from {url} in time; see 'bazaar status'"),
+        Failure::Timeout => format!("no response from {url} in time; see {}", advice::quoted("status")),
         Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
         }
         Failure::Untrusted(why) => untrusted(url, why),
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
         // The server's message for this error gives advice to HTTP clients, which does not help on the command line.
-        Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
+        Failure::Api(error) if error.stale_available => {
+            format!("the catalog has no current values; see {}", advice::quoted("status"))
+        }
         Failure::Api(error) if !error.lines.is_empty() => {
             format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
         }
@@ -48,15 +50,15 @@ pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
 
 /// Suggests what a user of the command line can do about an error of the API. The server's own message cannot do that,
 /// because it is written for all kinds of clients.
-fn next_step(error: &ApiError) -> Option<&'static str> {
+fn next_step(error: &ApiError) -> Option<String> {
     match error.kind {
-        ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
-        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
-        ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
-        ErrorKind::BasketNotFound => Some("list the open holds with 'bazaar basket holds'"),
-        ErrorKind::StockClosed => Some("its manager can open it with 'bazaar stocks open'"),
-        ErrorKind::AccountRequired => Some("use --account"),
-        kind if matches!(kind.status(), 503 | 507) => Some("see 'bazaar status'"),
+        ErrorKind::StockNotFound => Some(format!("list all stocks with {}", advice::quoted("stocks"))),
+        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet".into()),
+        ErrorKind::OrderNotFound => Some(format!("list the newest orders with {}", advice::quoted("orders"))),
+        ErrorKind::BasketNotFound => Some(format!("list the open holds with {}", advice::quoted("basket holds"))),
+        ErrorKind::StockClosed => Some(format!("its manager can open it with {}", advice::quoted("stocks open"))),
+        ErrorKind::AccountRequired => Some("use --account".into()),
+        kind if matches!(kind.status(), 503 | 507) => Some(format!("see {}", advice::quoted("status"))),
         _ => None,
     }
 }
@@ -73,7 +75,7 @@ mod tests {
     fn the_next_step_follows_from_the_kind_and_not_from_the_message() {
         for message in ["no leader", "try again", "see 'bazaar init'"] {
             let error = ApiError::new(ErrorKind::NoLeader, message);
-            assert_eq!(shown(error.clone()), format!("{message}; see 'bazaar status'"));
+            assert_eq!(shown(error.clone()), format!("{message}; see {}", advice::quoted("status")));
             let has_older_value = ApiError { stale_available: true, ..error };
             assert!(!shown(has_older_value).contains(message));
         }

@@ -85,7 +85,7 @@ use trader::Trader;
 use crate::{
     api::frontend::Frontend,
     output::{
-        Printer,
+        Printer, advice,
         exit::{CliError, Exit},
         terminal::{Signals, print_note},
     },
@@ -186,7 +186,13 @@ impl Load {
             ensure!(
                 start.elapsed() < TRADES_TIMEOUT,
                 "fewer than {count} trades succeeded in {TRADES_TIMEOUT:?}; {}",
-                self.shared.report.lock().complaints.first().map_or("see 'bazaar status'", String::as_str)
+                self.shared
+                    .report
+                    .lock()
+                    .complaints
+                    .first()
+                    .cloned()
+                    .unwrap_or_else(|| format!("see {}", advice::quoted("status")))
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     api::{frontend::CacheCounts, retry::Attempted},
-    output::{Report, counted},
+    output::{advice, Report, counted},
 };
 
 /// How many problems a report describes in words. Further problems are only counted.
@@ -102,7 +102,10 @@ pub struct LoadReport {
 
 /// The line that tells the user how to find out whether the trade with this key happened.
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
-    format!("outcome of a trade unknown; look it up with: bazaar order --key {key}")
+    format!(
+        "outcome of a trade unknown; look it up with: {}",
+        advice::command("order").arguments(format!("--key {key}"))
+    )
 }
 
 impl LoadReport {
@@ -181,7 +184,7 @@ impl LoadReport {
         if parts.is_empty() {
             return None;
         }
-        Some(format!("the workload found {}; run 'bazaar check' next", parts.join(", ")))
+        Some(format!("the workload found {}; run {} next", parts.join(", "), advice::quoted("check")))
     }
 }
 

@@ -12,7 +12,10 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, Name, PAUSE, Running};
-use crate::output::exit::{CliError, Exit, Failure};
+use crate::output::{
+    advice,
+    exit::{CliError, Exit, Failure},
+};
 
 /// How long a replica may take to report that it has handled the signal.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +30,10 @@ impl LocalCluster {
             Some(true) => return Ok(format!("{name} is already isolated; nothing changed")),
             Some(false) => process.isolate()?,
             None => {
-                bail!(CliError::new(Exit::Unavailable, format!("{name} does not answer; see: bazaar cluster status")))
+                bail!(CliError::new(
+                    Exit::Unavailable,
+                    format!("{name} does not answer; see: {}", advice::command("cluster status"))
+                ))
             }
         }
         self.wait_for_isolation(process, true).await?;
@@ -83,7 +89,11 @@ impl LocalCluster {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.is_isolated(process).await != Some(wanted) {
             let name = process.label.name;
-            ensure!(Instant::now() < deadline, "{name} does not react to the signal; see: bazaar cluster status");
+            ensure!(
+                Instant::now() < deadline,
+                "{name} does not react to the signal; see: {}",
+                advice::command("cluster status")
+            );
             sleep(PAUSE).await;
         }
         Ok(())

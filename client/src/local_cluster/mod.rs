@@ -158,7 +158,10 @@ impl LocalArgs {
                 Some(other) => {
                     format!("no cluster in {data}; for the one that runs, add --data {}", advice::path_word(&other))
                 }
-                None => format!("no cluster in {data}; check --data, or start a cluster with: bazaar cluster start"),
+                None => format!(
+                    "no cluster in {data}; check --data, or start a cluster with: {}",
+                    advice::command("cluster start")
+                ),
             };
             bail!(CliError::new(Exit::Unavailable, why));
         }
@@ -198,9 +201,10 @@ impl LocalCluster {
         }
         let left: Vec<String> = left.iter().map(|(name, process)| format!("{name} (pid {})", process.pid)).collect();
         bail!(
-            "{} was deleted or moved, but its processes still run: {}; stop them with: bazaar cluster stop",
+            "{} was deleted or moved, but its processes still run: {}; stop them with: {}",
             self.data().display(),
-            left.join(", ")
+            left.join(", "),
+            advice::command("cluster stop")
         )
     }
 
@@ -223,8 +227,10 @@ impl LocalCluster {
             match self.folder.running(name)? {
                 None => {
                     let data = self.data().display();
-                    stopped
-                        .push(format!("{name} is not running in {data} (--data); start it with: bazaar cluster start"));
+                    stopped.push(format!(
+                        "{name} is not running in {data} (--data); start it with: {}",
+                        advice::command("cluster start")
+                    ));
                 }
                 Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
                 Some(_) => {}
@@ -320,7 +326,10 @@ impl LocalCluster {
             }
             sleep(PAUSE).await;
         }
-        bail!(CliError::new(Exit::Unavailable, "there is no leader; see: bazaar cluster status"))
+        bail!(CliError::new(
+            Exit::Unavailable,
+            format!("there is no leader; see: {}", advice::command("cluster status"))
+        ))
     }
 
     /// Returns an HTTP client for a process, or `None` if it is not a replica. The client uses the addresses with which
@@ -477,7 +486,8 @@ impl LocalCluster {
                 .contains(&false)
         {
             bail!(
-                "the data of all replicas is gone; put it back, restore a backup, or start afresh with: bazaar cluster reset"
+                "the data of all replicas is gone; put it back, restore a backup, or start afresh with: {}",
+                advice::command("cluster reset")
             );
         }
         // An empty replica becomes ready only as a member, and the user cannot add it while this command waits.
@@ -486,7 +496,9 @@ impl LocalCluster {
         {
             print_note(&format!(
                 "{name} has a new data directory and does not vote; if the others have their data, run \
-                 'bazaar members add {id}', or 'bazaar members replace {id}' if it was a member before"
+                 {}, or {} if it was a member before",
+                advice::quoted(format!("members add {id}")),
+                advice::quoted(format!("members replace {id}"))
             ));
             return Ok(None);
         }
@@ -496,10 +508,14 @@ impl LocalCluster {
             && started.elapsed() >= REPAIR_TIMEOUT
             && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
         {
-            print_note(&format!("{name} does not vote: {failure}"));
+            let replace = advice::command(format!("cluster replace {id}"));
+            print_note(&format!("{name} does not vote: {failure}; if it must be replaced, run: {replace}"));
             let all = join_all(config.replicas.iter().map(|replica| health(&self.context, config, replica.id))).await;
             if all.iter().flatten().filter(|health| health.role == Role::Joining).count() * 2 >= all.len() {
-                let why = "most replicas have no usable data, so the cluster cannot start; see: bazaar recover --help";
+                let why = format!(
+                    "most replicas have no usable data, so the cluster cannot start; see: {}",
+                    advice::help("recover")
+                );
                 bail!(CliError::new(Exit::Unavailable, why));
             }
             return Ok(None);
@@ -507,15 +523,16 @@ impl LocalCluster {
         // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.
         if matches!(failure, Failure::Api(_)) {
             let isolated = self.isolated().await?;
-            let advice = |id| format!("replica-{id} is isolated; reconnect it with: bazaar cluster heal");
+            let reconnect =
+                |id| format!("replica-{id} is isolated; reconnect it with: {}", advice::command("cluster heal"));
             if let Name::Replica(id) = name
                 && isolated.contains(&id)
             {
-                print_note(&advice(id));
+                print_note(&reconnect(id));
                 return Ok(None);
             }
             let mut missing = self.not_running(config.replicas.iter().map(|replica| replica.id))?;
-            missing.extend(isolated.into_iter().map(advice));
+            missing.extend(isolated.into_iter().map(reconnect));
             if missing.len() * 2 >= config.replicas.len() {
                 print_note(&format!("{name} is running, but most replicas are missing: {}", missing[0]));
                 return Ok(None);
@@ -547,7 +564,10 @@ fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Res
         }
         Name::Frontend(number) if number > frontends => {
             let count = counted(frontends, "frontend");
-            let why = format!("unknown {name}; the cluster has {count}, see 'bazaar cluster start --frontends'");
+            let why = format!(
+                "unknown {name}; the cluster has {count}, see {}",
+                advice::command("cluster start").arguments("--frontends").quoted()
+            );
             bail!(CliError::new(Exit::Usage, why));
         }
         Name::Frontend(_) | Name::Catalog => {}
@@ -567,9 +587,9 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
 /// The command that applies `verb` to a process, such as `bazaar cluster restart 3`, for use in advice.
 pub fn command_line(verb: Verb, name: Name) -> String {
     match name {
-        _ if verb == Verb::Heal => advice::command("cluster heal"),
-        Name::Replica(id) => advice::command(&format!("cluster {verb} {id}")),
-        _ => advice::command(&format!("cluster {verb} {name}")),
+        _ if verb == Verb::Heal => advice::command("cluster heal").to_string(),
+        Name::Replica(id) => advice::command(format!("cluster {verb} {id}")).to_string(),
+        _ => advice::command(format!("cluster {verb} {name}")).to_string(),
     }
 }
 

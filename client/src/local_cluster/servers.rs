@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
-    output::advice::path_word,
+    output::advice,
     system::shares_namespace,
 };
 
@@ -110,10 +110,9 @@ impl Server {
             let stop = match users.first() {
                 None => "stop the other program".to_owned(),
                 Some(Running { pid, label }) => format!(
-                    "stop the cluster whose {} has it (pid {pid}) with: bazaar cluster stop --data {} --config {}",
+                    "stop the cluster whose {} has it (pid {pid}) with: {}",
                     label.name,
-                    path_word(&label.data),
-                    path_word(&label.config)
+                    advice::command("cluster stop").data(&label.data).config(&label.config)
                 ),
             };
             bail!(
@@ -131,9 +130,10 @@ impl Server {
         for listener in &self.listeners {
             if let Some(old) = listener.configured_address(&earlier).filter(|old| !listener.is_reached_at(old)) {
                 bail!(
-                    "{listener} has moved to {}, but {} still uses {old}; restart all processes with: bazaar cluster restart",
+                    "{listener} has moved to {}, but {} still uses {old}; restart all processes with: {}",
                     listener.address,
-                    other.label.name
+                    other.label.name,
+                    advice::command("cluster restart")
                 );
             }
         }

@@ -1,136 +1,172 @@
-//! Completes the commands that messages advise, so that they act on the same cluster when the user pastes them.
+//! Builds the commands that messages advise, so that they act on the same cluster when the user pastes them.
 //!
-//! A message writes a command in its short form, after a colon or in quotes: `start it with: bazaar cluster start`, or
-//! `see 'bazaar status'`. Servers write such messages too, and they cannot know the user's flags. So the flags are added
-//! here, when a message is printed.
+//! The user may have selected a cluster with `--config`, `--data` or `--url`, and the program may not be in the `PATH`.
+//! A plain `bazaar cluster stop` would then fail, or stop another cluster. So the code that writes a message builds the
+//! advised command with [`command`], and formats it into the message:
+//!
+//! ```text
+//! the user runs   /opt/bazaar cluster start --data /srv/a
+//! the code has    format!("stop it with: {}", advice::command("cluster stop"))
+//! the user sees   stop it with: /opt/bazaar cluster stop --data /srv/a
+//! ```
+//!
+//! Nothing changes a finished message. Text from a server or from the user is therefore printed as it is.
 
-use std::{env, path::Path, sync::OnceLock};
+use std::{
+    env, fmt,
+    path::Path,
+    sync::{LazyLock, OnceLock},
+};
 
-use bazaar_protocol::text::shell_word;
+use bazaar_protocol::text::{command_parts, shell_word};
+use bazaar_shop::Listing;
 
 use crate::location::resolved;
 
-const PROGRAM: &str = "bazaar";
+const NAME: &str = "bazaar";
 
+/// The word that starts this program in a shell: its name if the `PATH` leads to it, and its path otherwise.
+static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let found = env::split_paths(&search_path).map(|folder| folder.join(NAME)).find(|file| file.is_file());
+    match env::current_exe() {
+        Ok(own) if found.is_none_or(|found| resolved(&found) != resolved(&own)) => path_word(&own),
+        _ => NAME.to_owned(),
+    }
+});
+
+// The values of the flags that select the user's cluster, quoted for a shell.
 static CONFIG: OnceLock<String> = OnceLock::new();
 static DATA: OnceLock<String> = OnceLock::new();
 static URL: OnceLock<String> = OnceLock::new();
 
-/// From now on, advice names this configuration.
+/// Adds `--config` with this file to all commands that are built from now on. Only the first call has an effect.
 pub(crate) fn name_config(file: &Path) {
     CONFIG.get_or_init(|| path_word(file));
 }
 
-/// From now on, advice about `bazaar cluster` names this data directory.
+/// Adds `--data` with this directory to the `bazaar cluster` commands that are built from now on. Only the first call
+/// has an effect.
 pub(crate) fn name_data(folder: &Path) {
     DATA.get_or_init(|| path_word(folder));
 }
 
-/// From now on, advice about other commands names this frontend.
+/// Adds `--url` to the commands that are built from now on, except `bazaar cluster`. Only the first call has an effect.
 pub(crate) fn name_url(url: &str) {
     URL.get_or_init(|| shell_word(url));
 }
 
-/// A path as one word for a shell in any folder.
+/// Makes a path absolute and quotes it for a shell, so that the user can paste it in any directory.
 pub(crate) fn path_word(path: &Path) -> String {
     shell_word(&std::path::absolute(path).as_deref().unwrap_or(path).to_string_lossy())
 }
 
-/// Completes all commands in a message. Complete ones stay as they are.
-pub(crate) fn complete(message: &str) -> String {
-    Invocation::current().complete(message)
+/// Builds a command for the user's cluster. `words` are the subcommand and its positional arguments, such as
+/// `cluster restart 3`, already quoted for a shell.
+pub(crate) fn command(words: impl Into<String>) -> Command {
+    Command {
+        words: words.into(),
+        data: DATA.get().cloned(),
+        url: URL.get().cloned(),
+        config: CONFIG.get().cloned(),
+        arguments: String::new(),
+    }
 }
 
-/// The complete command line for words such as `cluster start`.
-pub(crate) fn command(words: &str) -> String {
-    Invocation::current().command(words)
+/// Builds a command like [`command`], and puts it in quotes for the middle of a sentence.
+pub(crate) fn quoted(words: impl Into<String>) -> String {
+    command(words).quoted()
 }
 
-/// How the user calls this program for this cluster. All values are quoted for a shell.
-struct Invocation<'a> {
-    program: String,
-    config: Option<&'a str>,
-    data: Option<&'a str>,
-    url: Option<&'a str>,
+/// Builds the command that shows the help of a subcommand. The help is the same for all clusters, so the command has no
+/// other flags.
+pub(crate) fn help(subcommand: &str) -> Command {
+    Command { words: subcommand.into(), arguments: "--help".into(), ..Command::default() }
 }
 
-impl Invocation<'_> {
-    fn current() -> Self {
-        let search_path = env::var_os("PATH").unwrap_or_default();
-        let found = env::split_paths(&search_path).map(|folder| folder.join(PROGRAM)).find(|file| file.is_file());
-        let program = match env::current_exe() {
-            Ok(own) if found.is_none_or(|found| resolved(&found) != resolved(&own)) => path_word(&own),
-            _ => PROGRAM.to_owned(),
-        };
-        let value = |flag: &'static OnceLock<String>| flag.get().map(String::as_str);
-        Self { program, config: value(&CONFIG), data: value(&DATA), url: value(&URL) }
+/// Builds the `bazaar stocks` command that makes this change in the user's cluster.
+pub(crate) fn change_stock(listing: &Listing) -> Command {
+    let (words, arguments) = command_parts(listing);
+    command(words).arguments(arguments.trim_start())
+}
+
+/// A command line that the user can paste into a shell. All fields are already quoted for a shell.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Command {
+    words: String,
+    data: Option<String>,
+    url: Option<String>,
+    config: Option<String>,
+    arguments: String,
+}
+
+impl Command {
+    /// Sets the arguments at the end of the line. They follow the flags that select the cluster, so they may contain
+    /// `--`.
+    pub(crate) fn arguments(self, arguments: impl Into<String>) -> Self {
+        Self { arguments: arguments.into(), ..self }
     }
 
-    fn complete(&self, message: &str) -> String {
-        let mut completed = String::new();
-        let mut rest = message;
-        while let Some((before, after)) = rest.split_once("bazaar ") {
-            completed += before;
-            if before.ends_with('\'')
-                && let Some((words, after)) = after.split_once('\'')
-            {
-                let command = self.command(words);
-                // The quotes of the message must differ from those around a path in the command.
-                let quote = if command.contains('\'') { '"' } else { '\'' };
-                completed.pop();
-                completed += &format!("{quote}{command}{quote}");
-                rest = after;
-            } else if before.trim_end_matches(' ').ends_with(':') {
-                let (words, after) = after.split_at(after.find([';', '(', '\n']).unwrap_or(after.len()));
-                completed += &self.command(words);
-                rest = after;
-            } else {
-                completed += "bazaar ";
-                rest = after;
-            }
-        }
-        completed + rest
+    /// Makes a `bazaar cluster` command act on this data directory, whichever directory the user has selected.
+    pub(crate) fn data(self, folder: &Path) -> Self {
+        Self { data: Some(path_word(folder)), ..self }
     }
 
-    /// `text` starts with the words of a command, and may go on with the rest of a message.
-    fn command(&self, text: &str) -> String {
-        // The flags go after the leading plain words. Later ones can be quoted, or follow a `--`.
-        let unquoted = text.split([',', ')']).next().unwrap_or_default();
-        let is_plain = |word: &&str| word.starts_with(|first: char| first.is_ascii_alphanumeric());
-        let words = unquoted.split(' ').take_while(is_plain).collect::<Vec<_>>().join(" ");
-        let rest = &text[words.len()..];
-        let place = if words.starts_with("cluster") { ("--data", self.data) } else { ("--url", self.url) };
-        let mut line = format!("{} {words}", self.program);
-        for (flag, value) in [place, ("--config", self.config)] {
-            if let Some(value) = value
-                && !rest.contains(&format!(" {flag} "))
-                && !rest.starts_with(" --help")
-            {
-                line += &format!(" {flag} {value}");
+    /// Makes the command use this configuration, whichever configuration the user has selected.
+    pub(crate) fn config(self, file: &Path) -> Self {
+        Self { config: Some(path_word(file)), ..self }
+    }
+
+    /// Returns the line in single quotes, or in double quotes if the line itself contains a single quote.
+    pub(crate) fn quoted(&self) -> String {
+        let line = self.to_string();
+        let quote = if line.contains('\'') { '"' } else { '\'' };
+        format!("{quote}{line}{quote}")
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", *PROGRAM, self.words)?;
+        // `bazaar cluster` finds its processes through the data directory. The other commands connect to a URL.
+        let place = if self.words.starts_with("cluster") { ("--data", &self.data) } else { ("--url", &self.url) };
+        for (flag, value) in [place, ("--config", &self.config)] {
+            if let Some(value) = value {
+                write!(f, " {flag} {value}")?;
             }
         }
-        line + rest
+        if !self.arguments.is_empty() {
+            write!(f, " {}", self.arguments)?;
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Invocation;
+    use super::*;
+
+    fn with_flags(words: &str) -> Command {
+        Command { config: Some("C".into()), data: Some("D".into()), url: Some("U".into()), ..command(words) }
+    }
 
     #[test]
-    fn advised_commands_get_the_flags_that_they_lack() {
-        let user = Invocation { program: "/b".into(), config: Some("C"), data: Some("D"), url: Some("U") };
-        for (message, expected) in [
-            ("with: bazaar cluster restart 3", "with: /b cluster restart 3 --data D --config C"),
-            ("see 'bazaar status', or check --config", "see '/b status --url U --config C', or check --config"),
-            ("run: bazaar cluster replace 1 (or wait)", "run: /b cluster replace 1 --data D --config C (or wait)"),
-            ("run: bazaar cluster start --data 'a b'", "run: /b cluster start --config C --data 'a b'"),
-            ("run: bazaar stocks add -- -x", "run: /b stocks add --url U --config C -- -x"),
-            ("run: bazaar stocks remove 'a b'; then", "run: /b stocks remove --url U --config C 'a b'; then"),
-            ("see: bazaar recover --help", "see: /b recover --help"),
-            ("not a bazaar backup", "not a bazaar backup"),
+    fn advised_commands_select_the_cluster_of_the_user() {
+        for (command, expected) in [
+            (with_flags("cluster restart 3"), "cluster restart 3 --data D --config C"),
+            (with_flags("status"), "status --url U --config C"),
+            (with_flags("cluster start").data(Path::new("/a b")), "cluster start --data '/a b' --config C"),
+            (with_flags("cluster stop").config(Path::new("/c")), "cluster stop --data D --config /c"),
+            (with_flags("stocks add").arguments("-- -x"), "stocks add --url U --config C -- -x"),
+            (help("recover"), "recover --help"),
         ] {
-            assert_eq!(user.complete(message), expected);
+            assert_eq!(command.to_string(), format!("{} {expected}", *PROGRAM));
         }
+    }
+
+    #[test]
+    fn the_quotes_around_a_command_differ_from_those_in_it() {
+        let command = with_flags("stocks remove 'a b'");
+        assert_eq!(command.quoted(), format!("\"{command}\""));
     }
 }

@@ -14,15 +14,15 @@ const TICKS: f64 = 5.0;
 const MARKED_POINTS_MAX: usize = 120;
 /// Height of the title and legend above each chart.
 const HEAD: f64 = 34.0;
-/// Baseline of their text.
+/// The distance from the top of a chart to the baseline of its title and legend.
 const HEAD_LINE: f64 = 22.0;
 /// Width of one entry of the legend.
 const ENTRY_WIDTH: f64 = 96.0;
 /// Length of the line in an entry of the legend.
 const SAMPLE: f64 = 24.0;
 
-/// Some renderers support neither `@media` nor `var()`, so the light colours come first and there are no variables. The
-/// second line is dashed for readers who cannot distinguish the colours.
+/// The style sheet of every chart. Some renderers support neither `@media` nor `var()`, so the light colours come first
+/// and there are no variables. The second line of a chart is dashed for readers who cannot distinguish the colours.
 const STYLE: &str = "
 .page { fill: #ffffff }
 text { fill: #4a545e; font-size: 12px }
@@ -69,6 +69,7 @@ pub fn svg_file(title: &str, charts: &[Chart]) -> String {
     svg.into_string()
 }
 
+/// Draws the title and the legend of a chart.
 fn head(chart: &Chart) -> Markup {
     let legend = WIDTH - RIGHT - ENTRY_WIDTH * chart.lines.len() as f64;
     let line_y = HEAD_LINE - 4.0;
@@ -110,10 +111,11 @@ impl Axis {
     }
 }
 
+/// One line of a chart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
     pub name: &'static str,
-    /// From left to right.
+    /// The x and y values, from left to right.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -199,10 +201,12 @@ impl Chart {
         }
     }
 
+    /// Converts a value on the x axis to a coordinate in the SVG document.
     fn x_of(&self, value: f64) -> f64 {
         tenths(LEFT + self.x.position(value) * (WIDTH - RIGHT - LEFT))
     }
 
+    /// Converts a value on the y axis to a coordinate in the SVG document, where y grows downwards.
     fn y_of(&self, value: f64) -> f64 {
         tenths(HEIGHT - BOTTOM - self.y.position(value) * (HEIGHT - BOTTOM - TOP))
     }
@@ -215,6 +219,7 @@ fn round_step(least: f64) -> f64 {
     factor.unwrap_or(10.0) * power
 }
 
+/// Rounds to one decimal, which keeps the SVG document short.
 fn tenths(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }

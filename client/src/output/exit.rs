@@ -56,12 +56,13 @@ fn api_text(error: &ApiError) -> String {
 }
 
 impl Failure {
-    /// Whether the process runs, but a certificate or the token was not accepted. Waiting does not help.
+    /// Whether the process runs, but a certificate or the token was not accepted. A retry would fail in the same way.
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::Untrusted(_))
             || matches!(self.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden))
     }
 
+    /// The HTTP status code, or `None` if no response arrived.
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Api(error) => Some(error.code),
@@ -75,8 +76,8 @@ impl Failure {
         if let Self::Api(error) = self { Some(error.kind) } else { None }
     }
 
-    /// Whether a trade that failed this way may still have happened. `may_be_retry` says whether its key may have been
-    /// sent before.
+    /// Whether a trade whose request failed in this way may still have happened. `may_be_retry` says whether an earlier
+    /// request may have had the same idempotency key.
     pub fn leaves_trade_unknown(&self, may_be_retry: bool) -> bool {
         match self {
             // The server did not see this attempt.
@@ -122,7 +123,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// All of them, ordered by code.
+    /// All variants, ordered by exit code.
     pub const ALL: [Self; 7] =
         [Self::Success, Self::Failed, Self::Usage, Self::Unavailable, Self::Unknown, Self::Refused, Self::Interrupted];
 
@@ -138,7 +139,7 @@ impl Exit {
         }
     }
 
-    /// One line for the help.
+    /// Explains the exit code in one line, for the help.
     pub fn meaning(self) -> &'static str {
         match self {
             Self::Success => "success",
@@ -153,7 +154,8 @@ impl Exit {
         }
     }
 
-    /// The exit code for an error: the one of its [`CliError`], or else the one of the failed request that caused it.
+    /// Returns the exit code for an error. A [`CliError`] in the error decides first, and then a failed request among
+    /// its causes. All other errors get [`Self::Failed`].
     pub fn of(error: &anyhow::Error) -> Self {
         let explicit = error.downcast_ref::<CliError>().map(|error| error.exit);
         let request = || error.chain().find_map(|cause| cause.downcast_ref::<Failure>()).map(Self::from);
@@ -211,6 +213,7 @@ impl CliError {
         Self { exit, kind: None, key: None, fields: Box::default(), message: message.into() }
     }
 
+    /// Creates an error with this message. The exit code, the kind and the details of a rejection come from `failure`.
     pub fn caused_by(failure: &Failure, message: impl Into<String>) -> Self {
         let sent = if let Failure::Api(error) = failure { json!(error) } else { Value::Null };
         let fields = ["available", "price", "lines"].map(|name| Some((name.to_owned(), sent.get(name)?.clone())));

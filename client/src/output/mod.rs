@@ -1,4 +1,32 @@
-//! Results as tables or as JSON.
+//! Everything that the command `bazaar` prints: results, notes, errors and advice.
+//!
+//! People and scripts use the same commands. A person wants tables, colours and a hint about what to do next. A script
+//! wants JSON and an exit code. So a command does not print text itself. It builds a value that implements [`Report`],
+//! and the [`Printer`] prints that value in the format that `--output` selects.
+//!
+//! # How the parts work together
+//!
+//! - This file has the printer, and helpers for tables and for the files that commands write.
+//! - [`terminal`] writes notes, errors and progress to standard error. It also asks questions and handles Ctrl-C.
+//! - [`exit`] says why a request failed, and which exit code an error gets.
+//! - [`advice`] builds the commands that messages recommend, with the flags that select the user's cluster.
+//! - [`verdicts`] is a report of checks that pass or fail, and [`chart`] draws measurements as SVG.
+//!
+//! # Invariants
+//!
+//! - Results go to standard output. Notes and errors go to standard error, so they never mix with JSON results.
+//! - The exit code follows from the type of an error, never from its wording.
+//! - A message is complete when it is built. Printing does not rewrite the values or commands in it.
+//!
+//! # Example: `bazaar query Nobody` asks for a stock that does not exist
+//!
+//! ```text
+//! the frontend responds   an error of the kind StockNotFound, which becomes Failure::Api
+//! the command returns     a CliError with Exit::Refused, and the advice to list all stocks
+//! main prints             one line on standard error, as text or as a JSON object, and exits with code 5
+//! ```
+//!
+//! Begin reading at [`Printer::print`], and continue with [`exit::Exit::of`].
 
 pub mod advice;
 pub mod chart;
@@ -16,7 +44,7 @@ use tokio::time::timeout;
 
 use crate::output::terminal::Format;
 
-/// How long a command waits before it says so.
+/// A command that has waited this long prints a note about what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A result that can be printed in both formats. `Serialize` is the JSON form.
@@ -25,6 +53,7 @@ pub trait Report: Serialize {
     fn to_text(&self, colour: bool) -> String;
 }
 
+/// Prints results in the format that the user has chosen.
 #[derive(Debug, Clone, Copy)]
 pub struct Printer {
     pub format: Format,
@@ -49,7 +78,7 @@ impl Printer {
         work.await
     }
 
-    /// One line of a stream of results.
+    /// Formats one result of a stream as a single line: `json` for JSON output, and the result of `text` otherwise.
     pub fn line(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Table => text(),
@@ -57,7 +86,8 @@ impl Printer {
         }
     }
 
-    /// Prints text that leads up to a report. With JSON output, only the report goes to standard output.
+    /// Prints text that leads up to a report. With JSON output, the text goes to standard error, so that standard
+    /// output has only the report.
     pub fn narrate(&self, text: &str) {
         match self.format {
             Format::Table => {
@@ -80,7 +110,7 @@ fn json(report: &impl Serialize) -> String {
     serde_json::to_string_pretty(report).expect("a report has text keys and finite numbers")
 }
 
-/// An empty table without borders, which `cut` and `awk` can read.
+/// Creates an empty table without borders, which `cut` and `awk` can read.
 pub fn table(header: &[&str], colour: bool) -> Table {
     let mut table = Table::new();
     table
@@ -101,7 +131,7 @@ pub fn table_text(table: &Table) -> String {
     lines.join("\n")
 }
 
-/// Breaks a text between words into lines of at most `width` characters.
+/// Breaks a text between words into lines of at most `width` characters. A longer word gets a line of its own.
 pub fn wrapped(text: &str, width: usize) -> String {
     let mut lines = String::new();
     let mut used = 0;
@@ -118,11 +148,12 @@ pub fn wrapped(text: &str, width: usize) -> String {
     lines
 }
 
-/// A green or red cell.
+/// Creates a table cell that is green if `is_good`, and red otherwise.
 pub fn verdict_cell(text: impl ToString, is_good: bool) -> Cell {
     Cell::new(text).fg(if is_good { Color::Green } else { Color::Red })
 }
 
+/// Formats a value for a table, with `-` for a missing value.
 pub fn or_dash<T: Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }

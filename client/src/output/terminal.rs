@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use bazaar_server::process::{output::is_dumb_terminal, start};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -17,10 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    output::{
-        advice,
-        exit::{CliError, Exit},
-    },
+    output::exit::{CliError, Exit},
     system::ignores_hangup,
 };
 
@@ -69,13 +66,14 @@ impl Colour {
 
 /// Writes an error to standard error, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
-    let message = advice::complete(&format!("{error:#}"));
     match format {
-        Format::Table => start::print_error(&anyhow!(message)),
-        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &message),
+        Format::Table => start::print_error(error),
+        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
     }
 }
 
+/// Writes an error to standard error as one line of JSON. `cause` adds the kind of the error, the idempotency key and
+/// the details of a rejection.
 pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     let mut error = json!({"exit_code": exit.code(), "kind": cause.and_then(|cause| cause.kind), "message": message});
     if let Some(key) = cause.and_then(|cause| cause.key.as_ref()) {
@@ -89,7 +87,7 @@ pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
 
 /// Writes a note to standard error. Ignores write errors: the work that the note is about must go on.
 pub fn print_note(text: &str) {
-    let _ = writeln!(io::stderr(), "{}", advice::complete(text));
+    let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// Writes a note only if standard error is a terminal.
@@ -128,7 +126,7 @@ pub fn progress_bar(format: Format, steps: u64) -> ProgressBar {
     bar
 }
 
-/// A status line on standard error, hidden like [`progress_bar`].
+/// Creates a status line on standard error. The line is hidden if that is not a terminal, or if the output is JSON.
 pub fn live_line(format: Format) -> ProgressBar {
     let line = ProgressBar::with_draw_target(None, draw_target(format));
     line.set_style(ProgressStyle::with_template("{spinner} {msg}").expect("the template is a constant"));
@@ -144,7 +142,8 @@ fn draw_target(format: Format) -> ProgressDrawTarget {
     }
 }
 
-/// Receives Ctrl-C, SIGTERM and SIGHUP. Once one of these has been created, none of them ends the process any more.
+/// Receives Ctrl-C, SIGTERM and SIGHUP. After the first value of this type has been created, these signals no longer
+/// end the process, even if the value is dropped.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -162,7 +161,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal. One that has arrived since the last call counts.
+    /// Waits for a signal. Returns at once if a signal has arrived since the last call.
     pub(crate) async fn next(&mut self) -> SignalKind {
         let hung_up = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
@@ -188,7 +187,8 @@ pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T
 
 /// Runs an endless task. Ctrl-C, SIGTERM and SIGHUP end it successfully.
 pub async fn until_interrupted(endless: impl Future<Output = Result<()>>) -> Result<()> {
-    // Before the task is first polled: it can print for a while without yielding, and a signal would then kill the process.
+    // The handlers are installed before the task is first polled. The task can print for a while without yielding, and
+    // a signal during that time would otherwise kill the process.
     let mut signals = Signals::handle()?;
     tokio::select! {
         result = endless => result,

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::output::{Report, table, table_text, verdict_cell};
 
-/// Most problems that one row lists.
+/// The most problems that one row lists. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 3;
 
 /// The result of one check.
@@ -25,7 +25,8 @@ impl Row {
         Self { name: name.into(), passed: false, details: details.into() }
     }
 
-    /// Passes if there are no problems.
+    /// Creates a row that fails and lists the first `problems`. If there are none, the row passes with the details
+    /// `when_passed`.
     pub fn of(name: &str, problems: &[String], when_passed: impl Into<String>) -> Self {
         if problems.is_empty() {
             return Self::pass(name, when_passed);
@@ -58,7 +59,7 @@ impl Report for CheckReport {
     }
 }
 
-/// A table of results. `heading` is that of the column with their names.
+/// Formats results as a table. `heading` is the title of the column with the rows' names.
 pub fn rows_text(heading: &str, rows: &[Row], colour: bool) -> String {
     let mut table = table(&["RESULT", heading, "DETAILS"], colour);
     for Row { name, passed, details } in rows {

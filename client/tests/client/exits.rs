@@ -41,6 +41,14 @@ async fn every_exit_code_comes_with_the_next_step() {
 }
 
 #[tokio::test]
+async fn a_value_of_the_user_is_not_taken_for_advice() {
+    let fake = Fake::start().await;
+    let output = bazaar(&fake, &["account", "bazaar x"]).await;
+    ended(&output, 2, "'bazaar x'");
+    assert!(!text(&output.stderr).contains(env!("CARGO_BIN_EXE_bazaar")), "{output:?}");
+}
+
+#[tokio::test]
 async fn errors_are_json_if_the_output_is() {
     let fake = Fake::start().await;
     for (args, code, hint) in [

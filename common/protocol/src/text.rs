@@ -68,6 +68,13 @@ pub fn describe(operation: &Operation) -> String {
 
 /// The `bazaar stocks` command that makes this change, quoted so that a user can paste it into a shell.
 pub fn command_line(listing: &Listing) -> String {
+    let (words, arguments) = command_parts(listing);
+    format!("bazaar {words}{arguments}")
+}
+
+/// Returns the command that makes this change, without the program, and split at the place where more flags can be
+/// inserted. The second part is empty or begins with a space.
+pub fn command_parts(listing: &Listing) -> (String, String) {
     let (verb, values, flags) = match listing.change {
         ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
             let flags = format!(" --price {price} --quantity {quantity}")
@@ -86,9 +93,9 @@ pub fn command_line(listing: &Listing) -> String {
     };
     let words = shell_word(listing.name.as_str()) + &values.unwrap_or_default();
     if listing.name.as_str().starts_with('-') {
-        format!("bazaar stocks {verb}{flags} -- {words}")
+        (format!("stocks {verb}"), format!("{flags} -- {words}"))
     } else {
-        format!("bazaar stocks {verb} {words}{flags}")
+        (format!("stocks {verb} {words}"), flags)
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
     },
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
-        Report,
+        Report, advice,
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
@@ -231,7 +231,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     guard.cluster().must_run_all(&replicas)?;
-    ensure!(replicas.len() > 1, "the cluster has only one replica; add others with 'bazaar members add'");
+    ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", advice::quoted("members add"));
     context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
     // Each run has its own file, so that it does not overwrite the evidence of a failed one.
     let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
@@ -363,6 +363,6 @@ impl Experiment<'_> {
             let raft = replica.raft().await.context("cannot read the events of the new leader")?;
             return Ok((replica.id, Milestones::since(since, &raft.events)));
         }
-        bail!("there is no new leader after {} s; see 'bazaar status'", DOWNTIME.as_secs())
+        bail!("there is no new leader after {} s; see {}", DOWNTIME.as_secs(), advice::quoted("status"))
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     },
     context::Context,
     output::{
-        counted,
+        advice, counted,
         exit::{CliError, Exit, Failure},
         terminal::{self, Signals, print_note},
     },
@@ -111,7 +111,7 @@ impl StockArgs {
     fn check_named_stocks(&self, listed: &[StockView], policy: Policy) -> Result<()> {
         let find = |name: &StockName| listed.iter().find(|stock| stock.name == *name);
         if let Some(name) = self.stock.iter().find(|name| find(name).is_none()) {
-            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
+            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with {}", advice::quoted("stocks"))));
         }
         if let Some(stock) = self.stock.iter().filter_map(find).find(|stock| !policy.can_use(stock)) {
             let message = format!("cannot trade {}: it restricts sellers or accounts; use --own-stocks", stock.name);
@@ -140,7 +140,7 @@ impl StockArgs {
             // A short outage must not make an experiment trade the user's stocks.
             Err(error) if is_required || is_outage(&error) => {
                 let next =
-                    if is_outage(&error) { "see 'bazaar status'" } else { "a token needs the scopes admin and trade" };
+                    if is_outage(&error) { format!("see {}", advice::quoted("status")) } else { "a token needs the scopes admin and trade".into() };
                 let message = format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
                 bail!(CliError::new(Exit::of(&error), message));
             }
@@ -156,7 +156,7 @@ impl StockArgs {
 fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<StockName>> {
     // The stocks of a concurrent experiment would disappear during this one.
     listed.retain(|stock| !is_own_stock(&stock.name));
-    ensure!(!listed.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
+    ensure!(!listed.is_empty(), "there are no stocks; add one with {}", advice::quoted("stocks add"));
     listed.retain(|stock| policy.can_use(stock));
     ensure!(!listed.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
     Ok(listed.iter().map(|stock| stock.name).collect())
@@ -251,7 +251,10 @@ impl<'a> OwnStocks<'a> {
             if let Err(failure) = removal.result
                 && failure.kind() != Some(ErrorKind::StockNotFound)
             {
-                print_note(&format!("cannot remove a stock ({failure}); try again with: bazaar stocks remove {name}"));
+                print_note(&format!(
+                    "cannot remove a stock ({failure}); try again with: {}",
+                    advice::command(format!("stocks remove {name}"))
+                ));
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::{
     api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit, Failure},
         or_dash, table, table_text, terminal, verdict_cell,
     },
@@ -134,7 +134,10 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
         }
         MembersCommand::Add { id } => {
             if cluster.current().await?.iter().any(|member| member.id == id && member.voter) {
-                bail!("replica {id} is already a member; if it lost its data, run: bazaar members replace {id}");
+                bail!(
+                    "replica {id} is already a member; if it lost its data, run: {}",
+                    advice::command(format!("members replace {id}"))
+                );
             }
             (format!("added replica {id}"), cluster.add(id).await?)
         }
@@ -166,7 +169,10 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     // This fails at once if no replica answers or access is denied. The next request would wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
-        bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
+        bail!(CliError::new(
+            Exit::Refused,
+            format!("replica {id} is not a member; see {}", advice::quoted("members list"))
+        ));
     }
     let checked = cluster.change(&MemberChange::CheckStop { id }).await;
     checked.map(drop).with_context(|| format!("cannot stop replica {id}"))
@@ -198,7 +204,7 @@ impl Cluster {
             // The replica still names the last leader that it knew.
             return Ok(Members { leader: None, ..members });
         }
-        bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))
+        bail!(CliError::new(Exit::Unavailable, format!("no replica answers; see {}", advice::quoted("status"))))
     }
 
     /// Reads the members from the leader, and waits for an election if necessary. Decisions must use this list, because
@@ -245,7 +251,7 @@ impl Cluster {
     async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         if !self.current().await?.iter().any(|member| member.id == id) {
-            bail!("replica {id} is not a member; add it with: bazaar members add {id}");
+            bail!("replica {id} is not a member; add it with: {}", advice::command(format!("members add {id}")));
         }
         let health = replica.health().await.map_err(|failure| {
             let why = format!("replica {id} does not answer ({failure}); start it with an empty data directory first");
@@ -331,7 +337,7 @@ impl Cluster {
                 },
             };
             if began.elapsed() > CHANGE_TIMEOUT {
-                let message = format!("cannot change the members: {why}; see 'bazaar status'");
+                let message = format!("cannot change the members: {why}; see {}", advice::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message));
             }
             if !has_noted && began.elapsed() > NOTE_PERIOD {

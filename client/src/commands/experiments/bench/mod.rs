@@ -76,7 +76,7 @@ use crate::{
     api::frontend::{Frontend, explained},
     context::Context,
     load::pace::Schedule,
-    output::{counted, terminal},
+    output::{advice, counted, terminal},
 };
 
 /// The upper bound of `--connections`. Each connection needs a local port, and Linux offers about 28,000 by default.
@@ -168,7 +168,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     let bench = async |stocks| terminal::interruptible(measure(context, &args, stocks)).await;
     let report = args.stocks.run(context, policy, None, Duration::ZERO, bench).await?;
     context.printer.print(&report);
-    ensure!(report.operations > 0, "no request succeeded; see 'bazaar status'");
+    ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
     ensure!(report.errors_total() == 0, "found {}", counted(report.errors_total(), "error"));
     Ok(())
 }
@@ -224,7 +224,7 @@ async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stock
         _ => 0,
     };
     if args.kind == Kind::Order && orders == 0 {
-        bail!("there are no orders to read; make some with 'bazaar bench'");
+        bail!("there are no orders to read; make some with {}", advice::quoted("bench"));
     }
     let mut headers: HeaderMap = args.headers.iter().cloned().collect();
     headers.entry(HOST).or_insert(target.authority.parse()?);

@@ -19,6 +19,7 @@ use crate::{
         frontend::explained,
     },
     load::{Load, Plan, record::RecordFile},
+    output::advice,
 };
 
 /// The number of units that the first chapter buys.
@@ -245,7 +246,9 @@ impl Tour<'_> {
     pub(super) async fn leader(&self) -> Result<Health> {
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
-        leaders.max_by_key(|health| health.term).context("there is no leader; see 'bazaar status'")
+        leaders
+            .max_by_key(|health| health.term)
+            .with_context(|| format!("there is no leader; see {}", advice::quoted("status")))
     }
 
     /// The index of the leader's last log entry.

@@ -45,7 +45,7 @@ use crate::{
     api::admin::Replica,
     context::Context,
     output::{
-        Report, counted,
+        Report, advice, counted,
         exit::{CliError, Exit},
         table, table_text,
         terminal::{Format, print_note},
@@ -135,7 +135,11 @@ impl Report for BackupReport {
 pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
     let (file, backup) = match (args.command, args.file) {
         (Some(BackupCommand::Inspect { file }), other) => {
-            ensure!(other.is_none(), "unexpected file before 'inspect'; see 'bazaar backup inspect --help'");
+            ensure!(
+                other.is_none(),
+                "unexpected file before 'inspect'; see {}",
+                advice::help("backup inspect").quoted()
+            );
             let read = file.clone();
             let verified = spawn_blocking(move || inspect(&read)).await??;
             (file, verified)

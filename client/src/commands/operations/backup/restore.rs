@@ -60,12 +60,13 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advise_on_running_cluster(context);
     // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
     let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
-    advice::complete(&format!(
-        "stop the old cluster:   bazaar cluster stop\n\
-         start the new cluster:  bazaar cluster start --data {}{secure}\n\
-         with systemd or Docker: follow \"Restore a backup\" in the backup guide",
-        advice::path_word(data)
-    ))
+    let stop = advice::command("cluster stop");
+    let start = advice::command("cluster start").data(data);
+    format!(
+        "stop the old cluster:   {stop}\n\
+         start the new cluster:  {start}{secure}\n\
+         with systemd or Docker: follow \"Restore a backup\" in the backup guide"
+    )
 }
 
 /// Runs `bazaar restore`. The replica's program does the work, because only it can write the databases.

@@ -34,7 +34,10 @@ use tokio::{
 use crate::{
     api::admin::{Replica, configured, must_be_permitted},
     context::Context,
-    output::exit::{CliError, Exit, Failure},
+    output::{
+        advice,
+        exit::{CliError, Exit, Failure},
+    },
 };
 
 /// How long to keep looking for a replica that can make a backup. This is long enough for an election.
@@ -80,13 +83,13 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
         must_be_permitted(&responses)?;
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
-                format!("no replica answers ({failure}); see 'bazaar status'")
+                format!("no replica answers ({failure}); see {}", advice::quoted("status"))
             }
-            _ => {
-                "a backup needs a leader with a quorum; see 'bazaar status', or 'bazaar recover' if replicas are lost \
-                  for good"
-                    .to_owned()
-            }
+            _ => format!(
+                "a backup needs a leader with a quorum; see {}, or {} if replicas are lost for good",
+                advice::quoted("status"),
+                advice::quoted("recover")
+            ),
         };
         let mut error = anyhow::Error::new(CliError::new(Exit::Unavailable, why));
         for id in candidates(responses.into_iter().flatten().collect()) {

@@ -1,4 +1,35 @@
 //! `bazaar certs`: a certificate authority for the processes of a configuration.
+//!
+//! With TLS, every process needs a certificate that names its role, such as `replica-2`, and the hosts at which others
+//! reach it. This command derives those names from the configuration, so that an operator needs no other tool. It only
+//! writes files. Running processes notice the new files and load them.
+//!
+//! # How the parts work together
+//!
+//! `subjects` lists who gets a certificate: the frontends, the catalog, each replica, the operator and the monitor.
+//! [`issue`] signs the certificates, and [`files`] writes them. [`rotate`] replaces the authority itself, and `show`
+//! lists the expiry dates. `bazaar setup` and `bazaar cluster start --secure` use the same code.
+//!
+//! # Invariants
+//!
+//! - `init` never overwrites a file.
+//! - `renew` keeps the hosts of the old certificates, and signs only with an authority that `authority.pem` contains.
+//! - All new files are written in full before the first old file is replaced.
+//!
+//! # Example: replacing the authority A with B
+//!
+//! ```text
+//! command         authority.pem trusts   the certificates are signed by
+//! init            A                      A
+//! rotate trust    A and B                A
+//! rotate sign     A and B                B
+//! rotate retire   B                      B
+//! ```
+//!
+//! A process with the files of one row accepts a process with the files of the next row, and the reverse holds too. So
+//! the cluster keeps trading while the operator copies the files of one step to all machines.
+//!
+//! Begin reading at [`run`], and continue with `init` and `renew`.
 
 pub(super) mod files;
 pub(super) mod issue;
@@ -17,7 +48,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::{files::NewFile, issue::Issuer};
-use crate::{context::Context, output::Report};
+use crate::{
+    context::Context,
+    output::{Report, advice},
+};
 
 pub(super) const AUTHORITY: &str = "authority.pem";
 pub(super) const AUTHORITY_KEY: &str = "authority.key";
@@ -100,11 +134,12 @@ pub struct IssueArgs {
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
     /// Days until the certificates expire. The authority is valid for ten years.
-    #[arg(long, default_value_t = DAYS_DEFAULT, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    #[arg(long, default_value_t = DAYS_DEFAULT, value_name = "DAYS")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=3_650))]
     pub days: u32,
 }
 
-/// A process that gets a certificate, and the hosts for which that is valid.
+/// The holder of a certificate, and the host names and IP addresses for which the certificate is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subject {
     pub(super) identity: Identity,
@@ -112,8 +147,8 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// Adds the hosts of the old certificate, if there is one. Otherwise a renewal without the `--host` flags of the first
-    /// time would break connections.
+    /// Adds the hosts of the old certificate, if that file exists. Otherwise a renewal would drop the hosts that an
+    /// earlier command added with `--host`, and connections to those hosts would fail.
     fn keep_hosts(&mut self, certificate: &Path) -> Result<()> {
         if certificate.exists() {
             let own = self.identity.dns_name();
@@ -152,14 +187,15 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
     let args = IssueArgs { folder: FolderArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
     if dir.join(AUTHORITY_KEY).exists() {
-        renew(config, &args)?
+        renew(config, &args)?;
     } else {
-        init(config, &args)?
-    };
+        init(config, &args)?;
+    }
     Ok(())
 }
 
-/// Whether an earlier `init` has created all that this one would.
+/// Whether `init` has nothing left to do: the authority exists, and every subject has a key and a certificate for all
+/// its hosts.
 fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
     let dir = &args.folder.dir;
     let exists = |subject: &Subject| {
@@ -170,11 +206,16 @@ fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
     dir.join(AUTHORITY).exists() && subjects(config, &args.hosts).iter().all(exists)
 }
 
+/// Creates an authority, and a key and a certificate for every subject. Fails if one of the files exists.
 fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let subjects = subjects(config, &args.hosts);
     if dir.join(AUTHORITY_KEY).exists() {
-        bail!("{} already has an authority; replace its certificates with: bazaar certs renew", dir.display());
+        bail!(
+            "{} already has an authority; replace its certificates with: {}",
+            dir.display(),
+            advice::command("certs renew")
+        );
     }
     let issuer = Issuer::new()?;
     let authority = [
@@ -186,12 +227,18 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     Ok(Issued::new(dir, &subjects, true))
 }
 
+/// Replaces the key and the certificate of every subject, and signs with the existing authority.
 fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let key = dir.join(AUTHORITY_KEY);
     let pem = std::fs::read_to_string(&key).map_err(|error| {
-        let next = "put it back for this command, renew bundles with 'bazaar setup', or create an authority with: bazaar certs init";
-        anyhow!("cannot read the authority's key {}: {error}; {next}", key.display())
+        anyhow!(
+            "cannot read the authority's key {}: {error}; put it back for this command, renew bundles with {}, or \
+             create an authority with: {}",
+            key.display(),
+            advice::quoted("setup"),
+            advice::command("certs init")
+        )
     })?;
     let mut subjects = subjects(config, &args.hosts);
     for subject in &mut subjects {
@@ -215,8 +262,9 @@ fn certificate_of(dir: &Path, identity: Identity) -> PathBuf {
     dir.join(format!("{identity}.pem"))
 }
 
-/// All processes of a configuration, the operator and the monitor. Skips wildcard addresses such as 0.0.0.0: clients cannot
-/// use them.
+/// Lists who gets a certificate: all processes of the configuration, the operator and the monitor. The certificate of a
+/// process is valid for its configured addresses and for `more_hosts`. Wildcard addresses such as 0.0.0.0 are skipped,
+/// because clients cannot connect to them.
 fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
     let subject = |identity, addresses: &[Address]| {
         let mut hosts: BTreeSet<String> = more_hosts.iter().cloned().collect();
@@ -239,10 +287,12 @@ fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
     all
 }
 
+/// The report of `init` and `renew`.
 #[derive(Debug, Serialize)]
 struct Issued {
     dir: PathBuf,
     processes: Vec<String>,
+    /// Whether the command has also created the authority.
     #[serde(skip)]
     is_new: bool,
 }
@@ -267,7 +317,8 @@ impl Report for Issued {
         format!(
             "created an authority, and keys and certificates for {processes}, in {dir}\n\n\
              Add this to cluster.toml, then restart all processes:\n\n\
-             [tls]\nauthority = \"{dir}/{AUTHORITY}\"\ncertificate = \"{dir}/{{process}}.pem\"\nkey = \"{dir}/{{process}}.key\"\n\n\
+             [tls]\nauthority = \"{dir}/{AUTHORITY}\"\n\
+             certificate = \"{dir}/{{process}}.pem\"\nkey = \"{dir}/{{process}}.key\"\n\n\
              Move {dir}/{AUTHORITY_KEY} to a safe place: anybody who has it can create valid certificates."
         )
     }

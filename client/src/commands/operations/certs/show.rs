@@ -1,4 +1,4 @@
-//! `bazaar certs show`.
+//! `bazaar certs show`: lists the certificates in a directory, and when they expire.
 
 use std::{
     path::Path,
@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::AUTHORITY_KEY;
 use crate::{
     context::Context,
-    output::{Report, table, table_text, verdict_cell},
+    output::{Report, advice, table, table_text, verdict_cell},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -26,27 +26,29 @@ pub(super) struct CertificateReport {
 #[derive(Debug, Serialize)]
 pub(super) struct CertificateRow {
     pub(super) file: String,
-    /// Whole days until it expires. Negative if it has expired.
+    /// The whole days until the certificate expires. Negative if the certificate has expired.
     pub(super) days_left: i64,
     pub(super) not_after_unix_s: u64,
 }
 
+/// Prints the list, and then fails if a certificate has expired.
 pub(super) fn run(context: &Context, dir: &Path) -> Result<()> {
     let shown = read(dir, SystemTime::now())?;
     context.printer.print(&shown);
     match shown.certificates.iter().find(|row| row.days_left < 0) {
-        Some(expired) => bail!("{} has expired; replace it with: bazaar certs renew", expired.file),
+        Some(expired) => bail!("{} has expired; replace it with: {}", expired.file, advice::command("certs renew")),
         None => Ok(()),
     }
 }
 
+/// Reads the expiry of the first certificate in every `.pem` file of `dir`. Fails if there is no such file.
 pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
     let entries = std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
     files.sort();
     if files.is_empty() {
-        bail!("no certificates in {}; create them with: bazaar certs init", dir.display());
+        bail!("no certificates in {}; create them with: {}", dir.display(), advice::command("certs init"));
     }
     let certificates = files.iter().map(|file| row(file, now)).collect::<Result<_>>()?;
     Ok(CertificateReport { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })

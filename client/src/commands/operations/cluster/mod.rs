@@ -214,7 +214,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     if was_secure {
         print_note(&format!("in shells that have loaded its certificates and its token, run: {}", secure::UNSET));
     }
-    let start = advice::command(if was_secure { "cluster start --secure" } else { "cluster start" });
+    let start = advice::command("cluster start").arguments(if was_secure { "--secure" } else { "" });
     Ok(format!("deleted the cluster in {data}; start a new one with: {start}"))
 }
 
@@ -283,9 +283,8 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {
         frontends.push(cluster.url_of(name, "public", &config).await?);
     }
-    let mut report =
+    let report =
         status::collect(&context.at(&frontends[0])?, &config, status::FirstFrontend::Expected, &frontends[1..]).await;
-    report.complete_advice();
     let verdict = report.verdict();
     context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
     verdict

@@ -15,7 +15,7 @@ use crate::{
     api::admin::configured,
     commands::operations::members,
     local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, is_joining},
-    output::terminal::print_note,
+    output::{advice, terminal::print_note},
     system::is_mount_point,
 };
 
@@ -91,7 +91,8 @@ impl FolderMove {
         if is_mount_point(&from)? {
             bail!(
                 "cannot rename {shown} because it is a mount point; stop the replica, empty the directory, start the replica \
-                 and run 'bazaar members replace'"
+                 and run {}",
+                advice::quoted("members replace")
             );
         }
         let mut names = (1..u32::MAX).map(|number| PathBuf::from(format!("{}.replaced-{number}", from.display())));

@@ -10,7 +10,6 @@ use anyhow::{Result, bail, ensure};
 use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, stocks_file::parse_stocks},
-    text::command_line,
 };
 use bazaar_shop::StockName;
 use clap::Args;
@@ -113,7 +112,8 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         let had_tls = ClusterConfig::parse(&other.label.config_text).is_ok_and(|earlier| earlier.tls.is_some());
         ensure!(
             had_tls == config.tls.is_some(),
-            "[tls] was added or removed; restart all processes with: bazaar cluster restart"
+            "[tls] was added or removed; restart all processes with: {}",
+            advice::command("cluster restart")
         );
     }
     servers.retain(|server| !running.contains_key(&server.name));
@@ -179,7 +179,8 @@ fn prepare_credentials(
     }
     ensure!(
         is_secure || !is_running,
-        "the cluster already runs without --secure; stop it first with: bazaar cluster stop"
+        "the cluster already runs without --secure; stop it first with: {}",
+        advice::command("cluster stop")
     );
     ensure!(
         config.tls.is_none() && config.auth.is_none(),
@@ -202,8 +203,9 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     }
     if !outdated.is_empty() {
         terminal::print_note(&format!(
-            "the configuration or the program has changed since the start of {}; apply the change with: bazaar cluster restart",
-            outdated.join(", ")
+            "the configuration or the program has changed since the start of {}; apply the change with: {}",
+            outdated.join(", "),
+            advice::command("cluster restart")
         ));
     }
     Ok(())
@@ -250,6 +252,5 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     // Includes removed stocks, which were removed on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
-    let commands = unlisted.take(UNLISTED_SHOWN_MAX).map(command_line);
-    commands.map(|command| advice::command(command.trim_start_matches("bazaar "))).collect()
+    unlisted.take(UNLISTED_SHOWN_MAX).map(|listing| advice::change_stock(listing).to_string()).collect()
 }

@@ -6,7 +6,7 @@ use bazaar_protocol::{
     config::ReplicaConfig,
 };
 
-use crate::output::exit::Failure;
+use crate::output::{advice, exit::Failure};
 
 /// What `bazaar init` should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,9 +102,10 @@ fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
     match answered.iter().find(|view| !fits(view)) {
         None => InitAction::Create(plan.clone()),
         Some(view) => InitAction::Fail(format!(
-            "replica {} got another data directory after 'bazaar init' was interrupted; empty the data directories of all \
-             replicas, which have no data yet, and run 'bazaar init' again",
-            view.id
+            "replica {} got another data directory after {init} was interrupted; empty the data directories of all \
+             replicas, which have no data yet, and run {init} again",
+            view.id,
+            init = advice::quoted("init")
         )),
     }
 }

@@ -34,7 +34,7 @@ use crate::{
     },
     context::Context,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit, Failure},
         terminal,
     },
@@ -129,7 +129,9 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
                             Duration::from_secs(args.wait_s),
                         )
                         .await;
-                        ready.context("the cluster exists, but takes no trades yet (see 'bazaar status')")?;
+                        ready.with_context(|| {
+                            format!("the cluster exists, but takes no trades yet (see {})", advice::quoted("status"))
+                        })?;
                     }
                     return Ok(());
                 }

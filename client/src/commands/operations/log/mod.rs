@@ -34,7 +34,7 @@ use crate::{
     context::Context,
     local_cluster::programs::run_job,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit},
         or_dash, table, table_text,
         terminal::until_interrupted,
@@ -167,7 +167,8 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
     ensure!(
         unreadable == 0,
         "cannot read {unreadable} of the entries; if a newer program wrote them, use that; otherwise replace this \
-         replica, see 'bazaar members replace --help'"
+         replica, see {}",
+        advice::help("members replace").quoted()
     );
     log.damage.map_or(Ok(()), |damage| Err(anyhow!(damage)))
 }

@@ -49,7 +49,7 @@ use crate::{
     api::operator::{OPERATOR_FILE, OperatorConfig},
     context::Context,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit},
     },
 };
@@ -109,7 +109,10 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
         (false, true) => {}
         (true, true) if is_repetition(args, &config) => {}
         (true, true) => {
-            let next = "edit it and run 'bazaar setup' without hosts, or choose another --dir for a new cluster";
+            let next = format!(
+                "edit it and run {} without hosts, or choose another --dir for a new cluster",
+                advice::quoted("setup")
+            );
             bail!(CliError::new(Exit::Usage, format!("{shown} already exists; {next}")))
         }
         (false, false) => {

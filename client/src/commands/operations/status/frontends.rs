@@ -4,31 +4,36 @@ use bazaar_protocol::{ErrorKind, status::health::FrontendReport};
 use bazaar_server::Caller;
 use serde::Serialize;
 
-use super::outage::{Outage, outage, reason};
-use crate::output::exit::Failure;
+use super::{
+    outage::{Outage, outage},
+    wording::reason,
+};
+use crate::{local_cluster::Name, output::exit::Failure};
 
+/// What the status shows about one frontend.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct FrontendRow {
     /// `frontend`, `frontend-2` and so on.
-    pub name: String,
+    pub name: Name,
     pub url: String,
     #[serde(flatten)]
     pub report: FrontendReport,
-    /// Only for a frontend that was asked directly.
+    /// What the frontend's own response shows. Always `None` for a frontend that was not asked directly.
     #[serde(skip)]
     pub(super) outage: Option<Outage>,
 }
 
-/// Why the status asks the frontend of its context.
+/// Whether a frontend must run at the command's own URL, which is the first URL that the status asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstFrontend {
-    /// The operator expects one at this URL.
+    /// The operator expects a frontend at this URL, so a missing frontend is a problem.
     Expected,
-    /// It is only the default URL, and this host may have no frontend.
+    /// The URL is only the default, and this host may have no frontend.
     Guessed,
 }
 
-/// Combines the responses of `GET /readyz` at some URLs with the frontends that the cluster knows.
+/// Returns one row for each frontend. `asked` has the URLs that were asked directly, each with its response to `GET
+/// /readyz`. `known` has the frontends that the replicas and the catalog report. A frontend in both lists gets one row.
 pub(super) fn rows(
     caller: &Caller,
     first: FirstFrontend,
@@ -68,8 +73,9 @@ pub(super) fn rows(
     rows
 }
 
-fn name(index: usize) -> String {
-    if index == 0 { "frontend".into() } else { format!("frontend-{}", index + 1) }
+/// Returns the name of the frontend in the row with this index, which starts at 0.
+fn name(index: usize) -> Name {
+    Name::Frontend(u16::try_from(index + 1).unwrap_or(u16::MAX))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::{
     },
     context::Context,
     output::{
-        Printer,
+        Printer, advice,
         exit::Failure,
         terminal::{Format, print_hint, print_line, print_note, until_interrupted},
     },
@@ -95,7 +95,7 @@ async fn follow(frontend: &Frontend, stream: &mut StreamPrinter<'_>) -> Result<(
             Ok(End::Disconnected(why)) => why,
             Err(Problem::Request(failure)) if was_connected && is_retryable(&failure) => failure.to_string(),
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
-            Err(Problem::Stream(error)) => bail!("{error:#}; verify the data with: bazaar check"),
+            Err(Problem::Stream(error)) => bail!("{error:#}; verify the data with: {}", advice::command("check")),
         };
         wait = if stream.cursor.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(

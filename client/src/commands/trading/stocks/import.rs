@@ -40,7 +40,7 @@ use crate::{
     },
     context::Context,
     output::{
-        Report, counted,
+        Report, advice, counted,
         exit::{CliError, Exit},
         terminal::print_note,
     },
@@ -212,7 +212,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         (true, _) => Ok(()),
         (false, true) => bail!(invalid(format!("correct {rejected} first"))),
         (false, false) => {
-            let next = "compare with 'bazaar stocks', then use 'bazaar stocks set'";
+            let next = format!("compare with {}, then use {}", advice::quoted("stocks"), advice::quoted("stocks set"));
             bail!(CliError::new(Exit::Refused, format!("{rejected} changed meanwhile and kept all values; {next}")))
         }
     }

@@ -28,7 +28,7 @@ use crate::{
     },
     commands::trading::change::Change,
     context::Context,
-    output::{Report, exit::Failure, table, table_text, terminal::Signals},
+    output::{Report, advice, exit::Failure, table, table_text, terminal::Signals},
 };
 
 const EXAMPLES: &str = "\
@@ -376,7 +376,9 @@ impl ChangeTarget {
 /// Says why a request to the catalog at `url` has failed, and what to do next.
 fn catalog_sentence(url: &str, failure: &Failure) -> String {
     match failure {
-        Failure::Refused => format!("cannot connect to the catalog at {url}; see 'bazaar status', or check --config"),
+        Failure::Refused => {
+            format!("cannot connect to the catalog at {url}; see {}, or check --config", advice::quoted("status"))
+        }
         _ if failure.is_denied() => {
             format!("{failure}; without the operator's rights, use a token with the scope 'manage'")
         }

@@ -1,0 +1,123 @@
+//! The sentences for faults, next steps and warnings. The text output and the JSON output use the same sentences.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use bazaar_protocol::{
+    ErrorKind,
+    api::LOST_CLUSTER_ADVICE,
+    status::health::{ReplicaReport, healths},
+};
+use serde::{Serialize, Serializer};
+
+use super::{
+    diagnosis::{Fault, Step},
+    outage::{Outage, outage},
+};
+use crate::{
+    local_cluster::{Verb, command_line},
+    output::{advice, exit::Failure},
+};
+
+pub(super) const NOT_PERMITTED: &str = "not permitted";
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OlderProgram(id) => write!(f, "replica {id} runs an older program than others; upgrade it"),
+            Self::Reported(problem) => f.write_str(problem),
+            Self::Repaired(id) => write!(
+                f,
+                "replica {id} was repaired; check its disk, then delete the folders damaged-N in its data directory"
+            ),
+            Self::NotReady(id, failure) => write!(f, "replica {id} is not ready: {failure}"),
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Init => {
+                let init = advice::command("init");
+                write!(f, "check that their disks are mounted; if the cluster is new, create it with: {init}")
+            }
+            Self::FindLostCluster => f.write_str(LOST_CLUSTER_ADVICE),
+            Self::FixCredentials => f.write_str(
+                "use the operator's configuration (--config) as a user who can read its key, or set --ca, \
+                 --certificate and --certificate-key; if only some processes refuse, check their clocks and \
+                 certificates",
+            ),
+            Self::Start(names) => {
+                let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+                write!(f, "start {}, for example with: {}", names.join(", "), advice::command("cluster start"))
+            }
+            Self::Restart(name) => {
+                let restart = command_line(Verb::Restart, *name);
+                write!(f, "check the network to {name}, or restart it; in a local cluster: {restart}")
+            }
+            Self::Heal(name) => write!(f, "reconnect {name} with: {}", command_line(Verb::Heal, *name)),
+            Self::Replace(id) => {
+                let replace = advice::command(format!("members replace {id}"));
+                write!(f, "if replica-{id} has lost its data, run: {replace}")
+            }
+            Self::Add(id) => {
+                write!(f, "to give replica-{id} a vote, run: {}", advice::command(format!("members add {id}")))
+            }
+            Self::ChooseCluster(name) => write!(
+                f,
+                "{name} and another replica have the data of different clusters; find out which is the current one, \
+                 and start all with its directories"
+            ),
+            Self::Recover => {
+                let help = advice::help("recover");
+                write!(f, "too many replicas have no usable data; check that their disks are mounted, or see: {help}")
+            }
+            Self::MakeSpace => f.write_str("make space on the disks; trades then resume by themselves"),
+            Self::CheckReplicas => f.write_str("check the network between the replicas, and their disks"),
+            Self::AwaitLeader => write!(f, "if no leader is ready in a few seconds, {}", Self::CheckReplicas),
+            Self::CheckFrontend(address) => write!(f, "check frontend {address} and its network"),
+            Self::NameAnotherFrontend => f.write_str("or name another frontend with --url"),
+        }
+    }
+}
+
+impl Serialize for Fault {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl Serialize for Step {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// Describes why a request failed. Adds "not permitted" if the credentials are the cause and the failure does not say
+/// so.
+pub(super) fn reason(failure: &Failure) -> String {
+    let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
+        || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
+        format!("{NOT_PERMITTED} ({failure})")
+    } else {
+        failure.to_string()
+    }
+}
+
+/// Returns one line for each distinct warning, which begins with the processes that give the warning. Every replica
+/// passes on the warnings of the frontends and the catalog, so the reports contain duplicates.
+pub(super) fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
+    let own = BTreeMap::from([("this command".to_owned(), bazaar_server::telemetry::warnings::all())]);
+    let heard = healths(reports).flat_map(|health| &health.warnings);
+    let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (process, texts) in heard.chain(&own) {
+        for text in texts {
+            processes.entry(text).or_default().insert(process);
+        }
+    }
+    processes.into_iter().map(|(text, names)| format!("{}: {text}", Vec::from_iter(names).join(", "))).collect()
+}
