@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    iter,
     path::Path,
     sync::{Arc, Weak},
     time::{Duration, Instant},
@@ -19,7 +18,7 @@ use openraft::{
     RaftNetworkFactory,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{Backoff, RPCOption, RaftNetworkV2},
+    network::{RPCOption, RaftNetworkV2},
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
@@ -39,15 +38,12 @@ use super::{
 use crate::{
     raft::{
         events::OnEvent,
+        formats::Plain,
         types::{Member, RaftId, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
 };
 
-/// Raft's pauses after failed calls.
-const BACKOFFS_MS: [u64; 4] = [20, 40, 80, 160];
-/// All later pauses.
-const BACKOFF_MS_MAX: u64 = 200;
 /// Pause after a peer rejected a snapshot. Each attempt reads the whole snapshot, and the cause, such as a full disk,
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
@@ -266,7 +262,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let own = request.last_log_id;
         self.network.peers.note_voting();
         let link = self.link(LinkKind::Control).await?;
-        let response = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
+        let Plain(response) = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
         // Two logs that end in the same term are prefixes of the log of that term's leader (Raft paper, section 5.3).
         // The voter has synced its log along with its vote, and only a later leader can make it remove entries.
         if response.vote_granted
@@ -285,7 +281,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let link = self.link(LinkKind::Control).await?;
-        Ok(call(&link, |caller| ToPeer::PreVote(request, caller)).await?)
+        let Plain(response) = call(&link, |caller| ToPeer::PreVote(request, caller)).await?;
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -348,11 +345,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let link = self.link(LinkKind::Control).await?;
-        Ok(call(&link, |caller| ToPeer::TransferLeader(request, caller)).await?)
-    }
-
-    fn backoff(&self) -> Option<Backoff> {
-        let pauses = BACKOFFS_MS.into_iter().chain(iter::repeat(BACKOFF_MS_MAX));
-        Some(Backoff::new(pauses.map(Duration::from_millis)))
+        let Plain(response) = call(&link, |caller| ToPeer::TransferLeader(request, caller)).await?;
+        Ok(response)
     }
 }

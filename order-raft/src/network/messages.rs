@@ -13,7 +13,10 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    raft::types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    raft::{
+        formats::{self, Plain},
+        types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotFile,
     state_machine::Summary,
 };
@@ -47,27 +50,32 @@ pub type PeerReply<T> = ReplyTo<Result<T, String>>;
 pub enum ToPeer {
     /// Entries or a heartbeat. If it is acknowledged, leases may last until `lease` after it was sent (R1).
     Append {
+        #[serde(with = "formats")]
         request: AppendEntriesRequest<TypeConfig>,
         lease: Duration,
         caller: PeerReply<Appended>,
     },
-    Vote(VoteRequest<TypeConfig>, PeerReply<VoteResponse<TypeConfig>>),
-    PreVote(VoteRequest<TypeConfig>, PeerReply<VoteResponse<TypeConfig>>),
-    TransferLeader(TransferLeaderRequest<TypeConfig>, PeerReply<TransferLeaderResponse<TypeConfig>>),
+    Vote(#[serde(with = "formats")] VoteRequest<TypeConfig>, PeerReply<Plain<VoteResponse<TypeConfig>>>),
+    PreVote(#[serde(with = "formats")] VoteRequest<TypeConfig>, PeerReply<Plain<VoteResponse<TypeConfig>>>),
+    TransferLeader(
+        #[serde(with = "formats")] TransferLeaderRequest<TypeConfig>,
+        PeerReply<Plain<TransferLeaderResponse<TypeConfig>>>,
+    ),
     SnapshotBegin(Box<SnapshotOffer>, PeerReply<()>),
     /// The next bytes of the files, in the order of the offer. A chunk belongs to one file.
     SnapshotChunk(Bytes, PeerReply<()>),
-    SnapshotEnd(PeerReply<SnapshotResponse<TypeConfig>>),
+    SnapshotEnd(PeerReply<Plain<SnapshotResponse<TypeConfig>>>),
     /// Tells the leader that a frontend reaches the sender but not the leader.
     OfferToLead,
     /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
-    Forgotten(LogId),
+    Forgotten(#[serde(with = "formats")] LogId),
     /// The sender wants to leave for a repair, and asks whether it can count on the peer.
     Stays(PeerReply<bool>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Appended {
+    #[serde(with = "formats")]
     pub response: AppendEntriesResponse<TypeConfig>,
     /// For how long leases from before the sender's term can still rest on the follower (R4).
     pub earlier_leases: Duration,
@@ -75,7 +83,9 @@ pub struct Appended {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SnapshotOffer {
+    #[serde(with = "formats")]
     pub vote: Vote,
+    #[serde(with = "formats")]
     pub meta: SnapshotMeta,
     pub files: Vec<SnapshotFile>,
 }
@@ -102,8 +112,10 @@ pub struct PeerStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostLeader {
     /// Names the leader and its term.
+    #[serde(with = "formats")]
     pub vote: Vote,
     /// The end of the voter's log.
+    #[serde(with = "formats")]
     pub last_log_id: Option<LogId>,
 }
 

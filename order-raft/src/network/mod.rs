@@ -23,6 +23,7 @@
 
 pub mod append;
 mod client;
+mod formats;
 pub mod messages;
 mod peers;
 mod promises;

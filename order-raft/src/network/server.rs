@@ -48,6 +48,7 @@ use crate::{
     raft::{
         events::OnEvent,
         fault::Fault,
+        formats::Plain,
         problems::Problems,
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
@@ -265,11 +266,13 @@ impl<P: RaftPeer> Server<P> {
     async fn execute(&self, message: ToPeer, link: &LinkSender<PeerStatus>, from: RaftId) {
         match message {
             ToPeer::Append { request, lease, caller } => reply(link, caller, self.append(request, lease, from).await),
-            ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, false).await),
+            ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, false).await.map(Plain)),
             // A pre-vote changes no term, so a replica that was cut off cannot depose a working leader when it returns
             // (Raft dissertation, section 9.6).
-            ToPeer::PreVote(request, caller) => reply(link, caller, self.vote(request, true).await),
-            ToPeer::TransferLeader(request, caller) => reply(link, caller, self.peer.transfer_leader(request).await),
+            ToPeer::PreVote(request, caller) => reply(link, caller, self.vote(request, true).await.map(Plain)),
+            ToPeer::TransferLeader(request, caller) => {
+                reply(link, caller, self.peer.transfer_leader(request).await.map(Plain))
+            }
             ToPeer::OfferToLead => (self.on_offer)(from),
             ToPeer::Forgotten(entry) => self.forgotten(entry, from),
             ToPeer::Stays(caller) => reply(link, caller, Ok(!self.audit.is_leaving.load(Ordering::SeqCst))),
@@ -361,7 +364,7 @@ impl<P: RaftPeer> Server<P> {
             }
             (ToPeer::SnapshotEnd(caller), Some(snapshot)) => {
                 let installed = self.install(snapshot, from).await;
-                reply(link, caller, installed.inspect_err(|error| self.log_refusal(from, error)));
+                reply(link, caller, installed.map(Plain).inspect_err(|error| self.log_refusal(from, error)));
                 return None;
             }
             // The rest of a transfer that has failed. Its sender has got the reason, and closes the link.

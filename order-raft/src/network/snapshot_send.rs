@@ -15,7 +15,10 @@ use super::{
     messages::{SnapshotOffer, ToPeer},
 };
 use crate::{
-    raft::types::{SnapshotMeta, TypeConfig, Vote},
+    raft::{
+        formats::Plain,
+        types::{SnapshotMeta, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotDir,
 };
 
@@ -65,7 +68,7 @@ pub(super) async fn send(
     for accepted in in_flight {
         accepted.await?;
     }
-    let response = call(link, ToPeer::SnapshotEnd).await?;
+    let Plain(response) = call(link, ToPeer::SnapshotEnd).await?;
     transfer.0 = None;
     Ok(response)
 }

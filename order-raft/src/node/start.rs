@@ -227,9 +227,8 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
         // `maintenance` purges the log instead, because it knows which followers are catching up.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A follower that lacks fewer entries than the log keeps gets them from the log, not from a snapshot.
-        replication_lag_threshold: tuning.snapshot_every_entries + tuning.log_kept_entries,
-        install_snapshot_timeout: 600_000,
+        // The pauses after failed calls to a follower. They stay at 200 ms, so a follower that returns soon gets entries.
+        backoff: "20ms 40ms 80ms 160ms ...200ms".to_owned(),
         // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),

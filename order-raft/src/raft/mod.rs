@@ -42,6 +42,7 @@
 pub mod data_dir;
 pub mod events;
 pub mod fault;
+pub mod formats;
 pub mod log_store;
 pub mod ports;
 pub mod problems;

@@ -9,11 +9,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The content of a log entry: a [`Command`], encoded once by the leader. All replicas store the same bytes.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone)]
 pub struct LogCommand {
     pub bytes: Bytes,
     /// For logs and traces. Only the leader that proposed the entry has it, while the entry is in memory.
-    #[serde(skip)]
     pub context: Option<Arc<RequestContext>>,
 }
 
@@ -59,7 +58,7 @@ impl fmt::Display for LogCommand {
 }
 
 /// The result of applying an entry: one decision per item, in the command's order; none for Raft's own entries.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedCommand {
     pub decisions: Vec<Decision>,
 }

@@ -32,6 +32,7 @@ use tokio::sync::watch;
 use crate::{
     raft::{
         fault::{Fault, FaultKind},
+        formats,
         types::{LogId, StoredMembership},
     },
     state_machine::options::{open_to_read, open_writable},
@@ -72,7 +73,9 @@ pub type Row = (Vec<u8>, Vec<u8>);
 /// The last applied entry, and the membership at that entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastApplied {
+    #[serde(with = "formats")]
     pub last_applied: Option<LogId>,
+    #[serde(with = "formats")]
     pub membership: StoredMembership,
 }
 

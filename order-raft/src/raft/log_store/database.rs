@@ -11,10 +11,13 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
     IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,
 };
-use serde::{Serialize, de::DeserializeOwned};
 
-use super::SYNC_MARK_FILE;
-use crate::raft::{fault::Fault, types::Entry};
+use super::{LogOwner, SYNC_MARK_FILE};
+use crate::raft::{
+    fault::Fault,
+    formats::{HasFormat, Plain},
+    types::Entry,
+};
 
 /// Column family: log index to entry.
 const LOG: &str = "log";
@@ -105,7 +108,7 @@ impl Database {
 
     /// Adds an entry to `changes`, and returns its encoded size in bytes.
     pub(super) fn put_entry(&self, changes: &mut LogBatch, entry: &Entry) -> usize {
-        let value = codec::encode(entry);
+        let value = codec::encode(&entry.to_format());
         changes.0.put_cf(self.log(), log_key(entry.log_id.index), &value);
         value.len()
     }
@@ -128,8 +131,8 @@ impl Database {
     }
 
     /// Adds a record of the `meta` column family, such as the vote, to `changes`.
-    pub(super) fn put_meta<T: Serialize>(&self, changes: &mut LogBatch, key: &[u8], value: &T) {
-        changes.0.put_cf(self.meta(), key, codec::encode(value));
+    pub(super) fn put_meta<T: HasFormat>(&self, changes: &mut LogBatch, key: &[u8], value: &T) {
+        changes.0.put_cf(self.meta(), key, codec::encode(&value.to_format()));
     }
 
     /// Writes the changes atomically. They can be read at once, and are durable after the next [`Self::sync`].
@@ -169,7 +172,7 @@ impl Database {
     }
 
     /// Reads a record of the `meta` column family; `None` if it was never written.
-    pub(super) fn meta_record<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+    pub(super) fn meta_record<T: HasFormat>(&self, key: &[u8]) -> io::Result<Option<T>> {
         let bytes = self.db.get_pinned_cf(self.meta(), key).map_err(|error| self.read_error(&error))?;
         bytes.map(|bytes| decode_meta(&self.path, key, &bytes)).transpose()
     }
@@ -253,7 +256,8 @@ pub(super) fn index_of(key: &[u8]) -> Option<u64> {
 
 /// Decodes the entry that is stored under `index`.
 pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
-    let entry: Entry = codec::decode(bytes).map_err(|error| unreadable(path, &format!("entry {index}"), &error))?;
+    let Plain(entry): Plain<Entry> =
+        codec::decode(bytes).map_err(|error| unreadable(path, &format!("entry {index}"), &error))?;
     if entry.log_id.index == index {
         Ok(entry)
     } else {
@@ -262,9 +266,23 @@ pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<
 }
 
 /// Decodes a record of the `meta` column family.
-pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
+pub(super) fn decode_meta<T: HasFormat>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
     codec::decode(bytes)
+        .map(|Plain(record)| record)
         .map_err(|error| unreadable(path, &format!("the record '{}'", String::from_utf8_lossy(key)), &error))
+}
+
+/// The owner contains no type of openraft, so it is its own format.
+impl HasFormat for LogOwner {
+    type Format = Self;
+
+    fn to_format(&self) -> Self {
+        self.clone()
+    }
+
+    fn from_format(format: Self) -> anyhow::Result<Self> {
+        Ok(format)
+    }
 }
 
 fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
@@ -358,13 +376,13 @@ mod tests {
         with_members.payload = EntryPayload::Membership(membership);
         for entry in [blank(1, 0), normal(3, 7, 1_000), with_members] {
             let index = entry.log_id.index;
-            assert_eq!(decode_entry(path(), index, &codec::encode(&entry)).unwrap(), entry);
+            assert_eq!(decode_entry(path(), index, &codec::encode(&entry.to_format())).unwrap(), entry);
         }
     }
 
     #[test]
     fn the_error_for_a_damaged_entry_names_the_log_and_the_index() {
-        let mut bytes = codec::encode(&normal(3, 7, 100));
+        let mut bytes = codec::encode(&normal(3, 7, 100).to_format());
         bytes.truncate(20);
         let error = decode_entry(path(), 7, &bytes).unwrap_err();
         let text = error.to_string();
@@ -374,7 +392,7 @@ mod tests {
 
     #[test]
     fn an_entry_stored_under_the_wrong_index_is_an_error() {
-        let error = decode_entry(path(), 8, &codec::encode(&blank(3, 7))).unwrap_err();
+        let error = decode_entry(path(), 8, &codec::encode(&blank(3, 7).to_format())).unwrap_err();
         assert!(error.to_string().contains("entry 7 is stored under index 8"), "{error}");
     }
 

@@ -49,6 +49,7 @@ use self::{
 use crate::raft::{
     events::OnEvent,
     fault::Fault,
+    formats::HasFormat,
     types::{Entry, LogId, RaftId, TypeConfig, Vote},
 };
 
@@ -279,7 +280,7 @@ impl LogStore {
     }
 
     /// Writes a record such as the vote. The record is durable after the next flush.
-    fn put_meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
+    fn put_meta<T: HasFormat>(&self, key: &[u8], value: &T) -> io::Result<()> {
         let mut changes = LogBatch::default();
         self.db.put_meta(&mut changes, key, value);
         self.write(changes)

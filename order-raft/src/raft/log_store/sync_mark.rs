@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{database::damaged, file_watch::FileWatch, flusher::Fatal};
-use crate::raft::{fault::Fault, types::LogId};
+use crate::raft::{fault::Fault, formats, types::LogId};
 
 /// The name of the file in the data directory.
 pub(crate) const SYNC_MARK_FILE: &str = "synced";
@@ -45,6 +45,7 @@ pub(super) struct SyncMark {
     /// The term of the newest vote.
     pub(super) term: u64,
     /// The last entry of the log, or the last purged one if the log is empty.
+    #[serde(with = "formats")]
     pub(super) last: Option<LogId>,
 }
 

@@ -9,7 +9,10 @@ use bazaar_order_raft::{
         append::append_item,
         messages::{Appended, LostLeader, PeerStatus, SnapshotOffer, ToPeer},
     },
-    raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{
+        formats::Plain,
+        types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotFile,
 };
 use bazaar_protocol::internal::ReplyTo;
@@ -90,9 +93,9 @@ fn request(frame: &[u8]) -> bool {
 fn response(frame: &[u8]) -> bool {
     let Some(frame) = round_trip_bytes::<Frame<PeerStatus>>(frame) else { return false };
     let Frame::Reply(_, reply) = frame else { return true };
-    round_trip_bytes::<Result<VoteResponse<TypeConfig>, String>>(&reply);
-    round_trip_bytes::<Result<TransferLeaderResponse<TypeConfig>, String>>(&reply);
-    round_trip_bytes::<Result<SnapshotResponse<TypeConfig>, String>>(&reply);
+    round_trip_bytes::<Result<Plain<VoteResponse<TypeConfig>>, String>>(&reply);
+    round_trip_bytes::<Result<Plain<TransferLeaderResponse<TypeConfig>>, String>>(&reply);
+    round_trip_bytes::<Result<Plain<SnapshotResponse<TypeConfig>>, String>>(&reply);
     if let Some(Ok(Appended { response: reply, .. })) = round_trip_bytes::<Result<Appended, String>>(&reply) {
         let positions: [(Option<LogId>, Option<LogId>); 3] =
             [(None, None), (None, Some(log_id(2, 7))), (Some(log_id(2, 7)), Some(log_id(2, 9)))];
@@ -164,12 +167,12 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         appended(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8)))),
         appended(AppendEntriesResponse::Conflict),
         appended(AppendEntriesResponse::HigherVote(vote())),
-        reply(VoteResponse::<TypeConfig>::new(vote(), Some(log_id(2, 7)), true)),
-        reply(TransferLeaderResponse::<TypeConfig>::Err(TransferLeaderError::VoteChanged {
+        reply(Plain(VoteResponse::<TypeConfig>::new(vote(), Some(log_id(2, 7)), true))),
+        reply(Plain(TransferLeaderResponse::<TypeConfig>::Err(TransferLeaderError::VoteChanged {
             expected: vote(),
             actual: vote(),
-        })),
-        reply(SnapshotResponse::<TypeConfig>::new(vote())),
+        }))),
+        reply(Plain(SnapshotResponse::<TypeConfig>::new(vote()))),
         Frame::Message(status, Cause::default()),
         Frame::Pong { sent_at: Duration::from_secs(3) },
     ]

@@ -1,0 +1,226 @@
+//! The formats in which replicas send Raft's requests and responses. [`crate::raft::formats`] explains why we do not send
+//! openraft's own types. The order of the fields and variants is part of each format.
+
+use anyhow::Result;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::raft::{
+    formats::{EntryFormat, HasFormat, LogIdFormat, VoteFormat},
+    types::{Entry, RaftId, TypeConfig, Vote},
+};
+
+/// Log entries from the leader. Without entries, this is a heartbeat.
+#[derive(Serialize, Deserialize)]
+pub struct AppendRequestFormat {
+    /// The leader and its term.
+    vote: VoteFormat,
+    /// The entry just before `entries`, which the follower must have. `None` at the beginning of the log.
+    previous: Option<LogIdFormat>,
+    entries: Vec<EntryFormat>,
+    /// The last committed entry, if the leader reports it with this request.
+    committed: Option<LogIdFormat>,
+}
+
+impl HasFormat for AppendEntriesRequest<TypeConfig> {
+    type Format = AppendRequestFormat;
+
+    fn to_format(&self) -> AppendRequestFormat {
+        AppendRequestFormat {
+            vote: self.vote.to_format(),
+            previous: self.prev_log_id.to_format(),
+            entries: self.entries.iter().map(Entry::to_format).collect(),
+            committed: self.leader_commit.to_format(),
+        }
+    }
+
+    fn from_format(format: AppendRequestFormat) -> Result<Self> {
+        Ok(Self {
+            vote: Vote::from_format(format.vote)?,
+            prev_log_id: Option::from_format(format.previous)?,
+            entries: format.entries.into_iter().map(Entry::from_format).collect::<Result<_>>()?,
+            leader_commit: Option::from_format(format.committed)?,
+        })
+    }
+}
+
+/// A follower's answer to log entries or to a heartbeat.
+#[derive(Serialize, Deserialize)]
+pub enum AppendResponseFormat {
+    /// The follower has stored all entries of the request.
+    Stored,
+    /// The follower has stored the entries only up to this one.
+    StoredThrough(Option<LogIdFormat>),
+    /// The follower lacks the entry that the request names as the previous one.
+    Conflict,
+    /// The follower has this later vote, so the sender no longer leads.
+    HigherVote(VoteFormat),
+}
+
+impl HasFormat for AppendEntriesResponse<TypeConfig> {
+    type Format = AppendResponseFormat;
+
+    fn to_format(&self) -> AppendResponseFormat {
+        match self {
+            Self::Success => AppendResponseFormat::Stored,
+            Self::PartialSuccess(last) => AppendResponseFormat::StoredThrough(last.to_format()),
+            Self::Conflict => AppendResponseFormat::Conflict,
+            Self::HigherVote(vote) => AppendResponseFormat::HigherVote(vote.to_format()),
+        }
+    }
+
+    fn from_format(format: AppendResponseFormat) -> Result<Self> {
+        Ok(match format {
+            AppendResponseFormat::Stored => Self::Success,
+            AppendResponseFormat::StoredThrough(last) => Self::PartialSuccess(Option::from_format(last)?),
+            AppendResponseFormat::Conflict => Self::Conflict,
+            AppendResponseFormat::HigherVote(vote) => Self::HigherVote(Vote::from_format(vote)?),
+        })
+    }
+}
+
+/// A candidate's request for a vote or a pre-vote.
+#[derive(Serialize, Deserialize)]
+pub struct VoteRequestFormat {
+    /// The candidate and its term.
+    vote: VoteFormat,
+    /// The end of the candidate's log.
+    last_log_id: Option<LogIdFormat>,
+    /// Whether the election is part of a leadership transfer. A voter then takes part even if it has just heard from
+    /// its leader.
+    is_transfer: bool,
+}
+
+impl HasFormat for VoteRequest<TypeConfig> {
+    type Format = VoteRequestFormat;
+
+    fn to_format(&self) -> VoteRequestFormat {
+        VoteRequestFormat {
+            vote: self.vote.to_format(),
+            last_log_id: self.last_log_id.to_format(),
+            is_transfer: self.leadership_transfer,
+        }
+    }
+
+    fn from_format(format: VoteRequestFormat) -> Result<Self> {
+        Ok(Self {
+            vote: Vote::from_format(format.vote)?,
+            last_log_id: Option::from_format(format.last_log_id)?,
+            leadership_transfer: format.is_transfer,
+        })
+    }
+}
+
+/// A voter's answer to a candidate.
+#[derive(Serialize, Deserialize)]
+pub struct VoteResponseFormat {
+    /// The voter's vote after it has handled the request.
+    vote: VoteFormat,
+    is_granted: bool,
+    /// The end of the voter's log.
+    last_log_id: Option<LogIdFormat>,
+}
+
+impl HasFormat for VoteResponse<TypeConfig> {
+    type Format = VoteResponseFormat;
+
+    fn to_format(&self) -> VoteResponseFormat {
+        VoteResponseFormat {
+            vote: self.vote.to_format(),
+            is_granted: self.vote_granted,
+            last_log_id: self.last_log_id.to_format(),
+        }
+    }
+
+    fn from_format(format: VoteResponseFormat) -> Result<Self> {
+        Ok(Self::new(Vote::from_format(format.vote)?, Option::from_format(format.last_log_id)?, format.is_granted))
+    }
+}
+
+/// A leader's announcement that another voter is to take over.
+#[derive(Serialize, Deserialize)]
+pub struct TransferRequestFormat {
+    /// The leader and its term.
+    vote: VoteFormat,
+    successor: RaftId,
+    /// The end of the leader's log. The successor must have stored this entry before it starts its election.
+    last_log_id: Option<LogIdFormat>,
+}
+
+impl HasFormat for TransferLeaderRequest<TypeConfig> {
+    type Format = TransferRequestFormat;
+
+    fn to_format(&self) -> TransferRequestFormat {
+        TransferRequestFormat {
+            vote: self.from_leader().to_format(),
+            successor: *self.to_node_id(),
+            last_log_id: self.last_log_id().map(HasFormat::to_format),
+        }
+    }
+
+    fn from_format(format: TransferRequestFormat) -> Result<Self> {
+        Ok(Self::new(Vote::from_format(format.vote)?, format.successor, Option::from_format(format.last_log_id)?))
+    }
+}
+
+/// A replica's answer to the announcement of a leadership transfer.
+#[derive(Serialize, Deserialize)]
+pub enum TransferResponseFormat {
+    Accepted,
+    /// The replica's vote is no longer the one that the request names.
+    VoteChanged {
+        expected: VoteFormat,
+        actual: VoteFormat,
+    },
+    /// The successor has not stored the leader's whole log.
+    LogIncomplete {
+        expected: Option<LogIdFormat>,
+        actual: Option<LogIdFormat>,
+    },
+}
+
+impl HasFormat for TransferLeaderResponse<TypeConfig> {
+    type Format = TransferResponseFormat;
+
+    fn to_format(&self) -> TransferResponseFormat {
+        match self {
+            Ok(()) => TransferResponseFormat::Accepted,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+                TransferResponseFormat::VoteChanged { expected: expected.to_format(), actual: actual.to_format() }
+            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
+                TransferResponseFormat::LogIncomplete { expected: expected.to_format(), actual: actual.to_format() }
+            }
+        }
+    }
+
+    fn from_format(format: TransferResponseFormat) -> Result<Self> {
+        Ok(match format {
+            TransferResponseFormat::Accepted => Ok(()),
+            TransferResponseFormat::VoteChanged { expected, actual } => Err(TransferLeaderError::VoteChanged {
+                expected: Vote::from_format(expected)?,
+                actual: Vote::from_format(actual)?,
+            }),
+            TransferResponseFormat::LogIncomplete { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+                expected: Option::from_format(expected)?,
+                actual: Option::from_format(actual)?,
+            }),
+        })
+    }
+}
+
+/// A follower answers a snapshot with its own vote, from which the sender learns whether it still leads.
+impl HasFormat for SnapshotResponse<TypeConfig> {
+    type Format = VoteFormat;
+
+    fn to_format(&self) -> VoteFormat {
+        self.vote.to_format()
+    }
+
+    fn from_format(format: VoteFormat) -> Result<Self> {
+        Ok(Self::new(Vote::from_format(format)?))
+    }
+}
