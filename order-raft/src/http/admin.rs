@@ -33,7 +33,7 @@ use crate::{
     catalog_sync::gate::Gate,
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
     membership::joining,
-    node::{Node, catch_up::ReadIndex},
+    node::{Node, read_index::ReadIndex},
     raft::{
         data_dir::LOG_FOLDER,
         events::Events,

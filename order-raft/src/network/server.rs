@@ -53,7 +53,7 @@ use crate::{
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
-    state_machine::audit::Audit,
+    state_machine::condition::Audit,
 };
 
 /// Each peer needs two.

@@ -19,7 +19,7 @@ use bazaar_shop::{
 use tokio::task::spawn_blocking;
 
 use super::Node;
-use crate::{membership::is_quorum, raft::types::RaftId, state_machine::audit::STALL_MAX};
+use crate::{membership::is_quorum, raft::types::RaftId, state_machine::condition::STALL_MAX};
 
 /// At 100,000 orders a second, a disk loses about 7 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(300);

@@ -28,7 +28,7 @@ use crate::{
         problems::Problems,
         types::{Member, RaftId, RaftMetrics, TypeConfig},
     },
-    state_machine::audit::STALL_MAX,
+    state_machine::condition::STALL_MAX,
 };
 
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.

@@ -2,16 +2,16 @@
 //!
 //! Its submodules start it, change its members, and transfer its leadership. Only they know its fields.
 
-mod auditor;
-mod background;
 mod capacity;
-pub(crate) mod catch_up;
+mod divergence;
 mod handover;
-mod maintenance;
+mod leader_duties;
 mod members;
-mod monitor;
+mod peer_links;
+pub(crate) mod read_index;
 mod repair;
 pub(crate) mod start;
+mod sweeper;
 
 use std::{
     cmp::Reverse,
@@ -66,7 +66,7 @@ use crate::{
     state_machine::{
         ReplicatedState,
         adapter::OrderRaft,
-        audit::{Audit, STALL_MAX},
+        condition::{Audit, STALL_MAX},
     },
 };
 

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, auditor, handover::Handover, maintenance, monitor, repair};
+use super::{Node, divergence, handover::Handover, leader_duties, peer_links, repair, sweeper};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
@@ -32,7 +32,7 @@ use crate::{
     state_machine::{
         ReplicatedState,
         adapter::{OrderRaft, StateMachine},
-        audit::Audit,
+        condition::Audit,
     },
 };
 
@@ -139,10 +139,10 @@ pub(crate) async fn start(
         submitted,
         work.clone(),
     ));
-    tasks.spawn(super::background::run(Arc::clone(&node), work.clone()));
-    tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
-    tasks.spawn(monitor::run(Arc::clone(&node), network, work.clone()));
-    tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(sweeper::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(leader_duties::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(peer_links::run(Arc::clone(&node), network, work.clone()));
+    tasks.spawn(divergence::run(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because these two can end while the replica runs.
     if node.rejoins {

@@ -34,7 +34,7 @@
 //! Begin with [`ReplicatedState::apply`], then read [`store`].
 
 pub mod adapter;
-pub mod audit;
+pub mod condition;
 mod feed;
 mod index;
 pub mod invariants;

@@ -28,7 +28,7 @@ use crate::{
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
-    state_machine::{ReplicatedState, audit::Audit},
+    state_machine::{ReplicatedState, condition::Audit},
 };
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -25,7 +25,7 @@ use crate::{
     },
     state_machine::{
         Summary,
-        audit::{self, STALL_MAX},
+        condition::{self, STALL_MAX},
         store::FAMILIES,
     },
 };
@@ -96,7 +96,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
     } else {
         let db = node.state.flush_db()?;
         let other = other.clone();
-        offload(move || audit::differs(&own, &db, &other)).await?
+        offload(move || condition::differs(&own, &db, &other)).await?
     };
     let mut peers = node.audit.peers();
     let peer = peers.entry(id).or_default();
