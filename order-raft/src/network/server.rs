@@ -53,7 +53,7 @@ use crate::{
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
-    state_machine::condition::Audit,
+    state_machine::condition::Condition,
 };
 
 /// Each peer needs two.
@@ -130,7 +130,7 @@ pub struct PeerServerConfig<P> {
     /// This replica.
     pub peer: P,
     pub peers: Arc<Peers>,
-    pub audit: Arc<Audit>,
+    pub condition: Arc<Condition>,
     /// Called when another replica offers to lead.
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     /// Called when the leader shows that the log has lost an entry. It must end the replica.
@@ -144,7 +144,7 @@ pub struct PeerServerConfig<P> {
 struct Server<P> {
     peer: P,
     peers: Arc<Peers>,
-    audit: Arc<Audit>,
+    condition: Arc<Condition>,
     on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     incoming: IncomingRoot,
@@ -158,14 +158,14 @@ struct Server<P> {
 
 /// Serves the other replicas until `shutdown`.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
-    let PeerServerConfig { peer, peers, audit, on_offer, on_forgotten, incoming, on_event } = config;
+    let PeerServerConfig { peer, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let links = TaskTracker::new();
     let server = Server {
         peer,
         peers,
-        audit,
+        condition,
         on_offer,
         on_forgotten,
         incoming,
@@ -254,9 +254,9 @@ impl<P: RaftPeer> Server<P> {
         PeerStatus {
             time: Timestamp::of(SystemTime::now()),
             program_version: version::NEWEST,
-            summary: self.audit.state.summary(),
-            is_damaged: self.audit.damage().is_some(),
-            room: *self.audit.room.lock(),
+            summary: self.condition.state.summary(),
+            is_damaged: self.condition.damage().is_some(),
+            room: *self.condition.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             sync_time: *self.peers.sync_time.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
@@ -275,7 +275,7 @@ impl<P: RaftPeer> Server<P> {
             }
             ToPeer::OfferToLead => (self.on_offer)(from),
             ToPeer::Forgotten(entry) => self.forgotten(entry, from),
-            ToPeer::Stays(caller) => reply(link, caller, Ok(!self.audit.is_leaving.load(Ordering::SeqCst))),
+            ToPeer::Stays(caller) => reply(link, caller, Ok(!self.condition.is_leaving.load(Ordering::SeqCst))),
             ToPeer::SnapshotBegin(..) | ToPeer::SnapshotChunk(..) | ToPeer::SnapshotEnd(_) => {
                 unreachable!("the steps of a snapshot do not run concurrently")
             }
@@ -312,12 +312,12 @@ impl<P: RaftPeer> Server<P> {
         *self.peers.progress_at.lock() = now;
         promises.lock().give(term, lease, clock.now());
         if let Some(committed) = request.leader_commit {
-            self.audit.heard_commit(committed.index);
+            self.condition.heard_commit(committed.index);
         }
         // A failed write would end the process. It still votes and hears heartbeats, and catches up when it has room.
         // The exception is the first entry of a leader, without which that cannot even answer reads.
         let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
-        if !request.entries.is_empty() && !begins_term && *self.audit.room.lock() == Room::Exhausted {
+        if !request.entries.is_empty() && !begins_term && *self.condition.room.lock() == Room::Exhausted {
             return Err(anyhow!("its disk is full"));
         }
         let response = self.peer.append(request).await?;
@@ -389,7 +389,7 @@ impl<P: RaftPeer> Server<P> {
         let covers = received.last_log_id();
         // Only here does Raft see the snapshot. It ignores one from a deposed leader, or one that is not ahead of what
         // this replica has committed.
-        let applied = self.audit.state.summary().position.last_applied;
+        let applied = self.condition.state.summary().position.last_applied;
         let response = received.install(self.peer.clone()).await?;
         self.refusals.end(&from);
         if response.vote.leader_id.term == term && applied < covers {

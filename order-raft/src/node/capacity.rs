@@ -35,7 +35,7 @@ pub(super) async fn watch(node: &Node) {
         // It fails only while the runtime shuts down.
         let Ok((room, same)) = checked else { return std::future::pending().await };
         disk = same;
-        *node.audit.room.lock() = room;
+        *node.condition.room.lock() = room;
         for (topic, used, max, what) in [
             (
                 Topic::Stocks,
@@ -64,7 +64,7 @@ impl Node {
     }
 
     fn is_quorum_down_to(&self, low: Room) -> bool {
-        let own = *self.audit.room.lock();
+        let own = *self.condition.room.lock();
         if own == Room::Exhausted {
             return true;
         }

@@ -112,7 +112,7 @@ impl Node {
             return Some(self.why_silent(report, member));
         }
         let is_full = if is_own {
-            self.audit.is_full()
+            self.condition.is_full()
         } else {
             self.peers.get(member).status().is_some_and(|status| status.is_full())
         };

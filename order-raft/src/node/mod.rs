@@ -5,13 +5,19 @@
 mod capacity;
 mod divergence;
 mod handover;
+mod health;
+mod indexer;
 mod leader_duties;
+mod lease_times;
+mod log_purge;
 mod members;
 mod peer_links;
 pub(crate) mod read_index;
 mod repair;
+mod scrub;
 pub(crate) mod start;
 mod sweeper;
+mod upgrade;
 
 use std::{
     cmp::Reverse,
@@ -23,14 +29,14 @@ use std::{
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
-    api::{Health, LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
+    api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
     status::events::EventDetails,
 };
-use bazaar_server::{Caller, RequestContext, link::isolation};
-use bazaar_shop::{Operation, version};
+use bazaar_server::{Caller, RequestContext};
+use bazaar_shop::Operation;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{
@@ -39,7 +45,7 @@ use tokio::sync::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::handover::Handover;
+use self::{divergence::Comparison, handover::Handover};
 use crate::{
     catalog_sync::{
         gate::{Gate, LeadershipLost},
@@ -56,18 +62,13 @@ use crate::{
         task::{Submission, overloaded},
     },
     raft::{
-        data_dir,
         events::{Events, describe},
         fault::{Fault, FaultKind},
         log_store::LogStore,
         status::{self, ReplicaStatus},
         types::{RaftId, RaftMetrics, StoredMembership},
     },
-    state_machine::{
-        ReplicatedState,
-        adapter::OrderRaft,
-        condition::{Audit, STALL_MAX},
-    },
+    state_machine::{ReplicatedState, adapter::OrderRaft, condition::Condition},
 };
 
 /// Most time for a read to be confirmed and released.
@@ -88,7 +89,9 @@ pub struct Node {
     /// The data directory.
     data: PathBuf,
     log: LogStore,
-    audit: Arc<Audit>,
+    condition: Arc<Condition>,
+    /// How the state of each other voter compares with that of this replica.
+    comparisons: Mutex<BTreeMap<RaftId, Comparison>>,
     gate: Arc<Gate>,
     events: Arc<Events>,
     peers: Arc<Peers>,
@@ -391,78 +394,6 @@ impl Node {
             return None;
         }
         self.gate.grant(term, end, committed.map_or(0, |id| id.index))
-    }
-
-    /// The response of `GET /health`.
-    pub fn health(&self) -> Health {
-        let status = self.status();
-        let now = Instant::now();
-        Health {
-            id: self.id(),
-            role: status.role,
-            leader: self.present_leader(&status),
-            term: status.term,
-            ready: self.is_ready(status.role) && !self.is_stalled(status.role),
-            quorum_ack_age_ms: status.quorum_ack_age_ms(now),
-            last_log_index: status.last_log_index,
-            committed: status.committed.map(|id| id.index),
-            applied: status.applied.map(|id| id.index),
-            orders: self.state.totals().orders,
-            cluster_version: self.state.cluster_version(),
-            program_version: version::NEWEST,
-            catalog: Some(if status.role == Role::Leader {
-                self.catalog.status()
-            } else {
-                self.catalog.status_as_follower()
-            }),
-            cluster_id: Some(self.cluster_id.clone()),
-            expected_cluster_id: self.expected_cluster(),
-            uptime_ms: self.roster().uptime().as_millis() as u64,
-            frontends: self.roster().list(now),
-            voters: self.voters(),
-            problems: self.problems(),
-            warnings: self.warnings(),
-            no_space: status.role == Role::Leader && self.lacks_space(),
-            sync_ms: self.log.sync_time().as_millis() as u64,
-            isolated: isolation::is_isolated(),
-            round_trips_ms: self.round_trips_ms(),
-            damaged_copies: data_dir::copies(&self.data),
-        }
-    }
-
-    fn warnings(&self) -> BTreeMap<String, Vec<String>> {
-        let mut all = self.heard_warnings.lock().clone();
-        all.insert(format!("replica {}", self.id()), bazaar_server::telemetry::warnings::all());
-        all.retain(|_, warnings| !warnings.is_empty());
-        all
-    }
-
-    /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
-    pub(crate) fn why_not_following(&self) -> Option<String> {
-        if self.rejoins && self.status().role == Role::Learner {
-            Some("it is being repaired, and has no vote yet".into())
-        } else if !self.hears_leader() {
-            Some(self.why_no_leader())
-        } else if self.log.unsynced_for() > STALL_MAX {
-            Some("its disk does not complete writes".into())
-        } else if !self.audit.keeps_up() {
-            Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
-        } else {
-            None
-        }
-    }
-
-    /// Why this replica has no leader, as far as it knows.
-    pub fn why_no_leader(&self) -> String {
-        let report = self.raft_metrics();
-        let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
-        let others = voters.iter().filter(|voter| **voter != self.raft_id);
-        let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
-        if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
-            "this replica does not hear from a leader; an election may be in progress".into()
-        } else {
-            format!("no leader can be elected without a quorum: {}", failures.join("; "))
-        }
     }
 
     /// The leader to show to people. Raft names a dead leader until the next term, which never begins without a quorum.

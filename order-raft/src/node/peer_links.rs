@@ -16,7 +16,10 @@ use bazaar_shop::Timestamp;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 
-use super::Node;
+use super::{
+    Node,
+    lease_times::{shorten_leases, shorten_wait},
+};
 use crate::{
     membership::{is_quorum, quorum_value},
     network::PeerNetwork,
@@ -25,8 +28,6 @@ use crate::{
 
 /// The longest time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(100);
-/// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
-const NEARBY_TTL_PERCENT: u32 = 70;
 const CLOCK_WARNING_SECONDS: u64 = 5;
 
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
@@ -89,39 +90,6 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
     // Readings that were delayed on their way look like a clock that is ahead, and a link closes after a few seconds.
     let text = |seconds| format!("the clock is {seconds} s away from those of the other replicas; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
-}
-
-/// Tells the gate when the leases of earlier leaders end, once a quorum has reported that (R4).
-fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
-    // A quorum of members that this leader has chosen need not overlap the quorums of its predecessors.
-    if members.log_id().is_some_and(|id| id.leader_id.term >= term) {
-        return;
-    }
-    let clock = node.peers.clock;
-    let end = quorum_value(members, |id| {
-        if id == node.raft_id {
-            let now = clock.now();
-            return Some(now.plus(node.peers.promises.lock().remaining_before(term, now)));
-        }
-        let ack = node.peers.get(id).state().acknowledged(term)?;
-        Some(clock.at(ack.received).plus(ack.earlier_leases))
-    });
-    if let Some(end) = end {
-        node.gate.earlier_leases_end(term, end);
-    }
-}
-
-/// A shorter lease lets trades continue sooner after its holder or its leader has failed. It loses one round trip to the
-/// quorum, and about one on its way to the holder.
-fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration>) {
-    let leases = node.config.leases;
-    let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
-    *node.peers.short_lease.lock() = match round_trip {
-        Some(time) if node.gate.has_outlasted_predecessors(term) => Some((term, leases.ttl().min(nearby + time * 2))),
-        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members that
-        // this leader adds know of them, and can tell its successor.
-        _ => None,
-    };
 }
 
 impl Node {

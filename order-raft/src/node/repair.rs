@@ -38,7 +38,7 @@ async fn watch_damage(node: &Node) -> ! {
         let applied = node.state.applied_index();
         // Each replica has its own pace, so that two that want to leave do not block each other again.
         sleep(ROUND_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
-        let Some((part, damage)) = node.audit.damage() else {
+        let Some((part, damage)) = node.condition.damage() else {
             // A snapshot from the leader also ends the damage. A later round repeats a failed deletion.
             let _ = replacement::discard(&node.data).await;
             continue;
@@ -55,8 +55,8 @@ async fn watch_damage(node: &Node) -> ! {
                 std::future::pending::<()>().await;
             }
             Err(obstacle) => {
-                node.audit.is_leaving.store(false, Ordering::SeqCst);
-                let is_new = node.audit.repair_obstacle.note((), &format!("{obstacle:#}"));
+                node.condition.is_leaving.store(false, Ordering::SeqCst);
+                let is_new = node.condition.repair_obstacle.note((), &format!("{obstacle:#}"));
                 if is_new {
                     tracing::error!("{damage}; the replica keeps its vote, and {obstacle:#}");
                 }
@@ -86,7 +86,7 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
         }
     }
     // It stops saying that it stays before it asks, so two replicas never both leave counting on each other.
-    node.audit.is_leaving.store(true, Ordering::SeqCst);
+    node.condition.is_leaving.store(true, Ordering::SeqCst);
     let membership = node.membership();
     let staying = join_all(membership.voter_ids().map(|id| stays(node, id, applied))).await;
     let is_safe = is_quorum(&membership, &staying.into_iter().flatten().collect());

@@ -18,7 +18,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, divergence, handover::Handover, leader_duties, peer_links, repair, sweeper};
+use super::{
+    Node, capacity, divergence, handover::Handover, indexer, leader_duties, peer_links, repair, scrub, sweeper, upgrade,
+};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
@@ -32,7 +34,7 @@ use crate::{
     state_machine::{
         ReplicatedState,
         adapter::{OrderRaft, StateMachine},
-        condition::Audit,
+        condition::Condition,
     },
 };
 
@@ -100,7 +102,8 @@ pub(crate) async fn start(
         rejoins: identity.rejoins,
         data: data.to_owned(),
         log,
-        audit: Arc::new(Audit::new(Arc::clone(&state))),
+        condition: Arc::new(Condition::new(Arc::clone(&state))),
+        comparisons: Mutex::default(),
         raft: raft.clone(),
         state: Arc::clone(&state),
         gate: Arc::clone(&gate),
@@ -139,10 +142,10 @@ pub(crate) async fn start(
         submitted,
         work.clone(),
     ));
-    tasks.spawn(sweeper::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(run_upkeep(Arc::clone(&node), work.clone()));
     tasks.spawn(leader_duties::run(Arc::clone(&node), work.clone()));
     tasks.spawn(peer_links::run(Arc::clone(&node), network, work.clone()));
-    tasks.spawn(divergence::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(check_data(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because these two can end while the replica runs.
     if node.rejoins {
@@ -155,7 +158,7 @@ pub(crate) async fn start(
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
         peers: Arc::clone(&peers),
-        audit: Arc::clone(&node.audit),
+        condition: Arc::clone(&node.condition),
         on_offer: Box::new(move |from| frontends.offered(from)),
         on_forgotten: Box::new(move |fault| log.fail(fault)),
         incoming: data.join("incoming"),
@@ -174,6 +177,18 @@ pub(crate) async fn start(
     tasks.spawn(Detector::new(raft, peers, events, first_election_at).run(work.clone()));
     tasks.spawn(serve_peers(tls.internal(listener), peer_server, work.clone()));
     Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
+}
+
+/// Runs the jobs that keep the state up to date without a request, and watches the disk space, until `shutdown`.
+async fn run_upkeep(node: Arc<Node>, shutdown: CancellationToken) {
+    let timed =
+        async { tokio::join!(upgrade::raise_version(&node), sweeper::sweep_holds(&node), capacity::watch(&node)) };
+    tokio::join!(shutdown.run_until_cancelled(timed), indexer::extend_index(&node, &shutdown));
+}
+
+/// Runs the jobs that look for wrong or damaged data, until `shutdown`.
+async fn check_data(node: Arc<Node>, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(async { tokio::join!(divergence::watch(&node), scrub::repeat(&node)) }).await;
 }
 
 /// Records the cuts of `bazaar cluster isolate`. They are only for people: Raft must notice a cut by the silence.

@@ -1,8 +1,7 @@
-//! What a replica learns about itself and the other voters, beyond what Raft tells it: whether they have the same
-//! orders, and whether it keeps up with the leader. `node/auditor.rs` does the comparing.
+//! Whether this replica is fit for work: the room on its disk, damage in its old data, its plans to leave for a repair,
+//! and whether it keeps up with the leader. Raft knows none of this.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, OnceLock, atomic::AtomicBool},
     time::{Duration, Instant},
 };
@@ -11,28 +10,17 @@ use bazaar_server::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    raft::{data_dir::Part, fault::Fault, problems::Problems, types::RaftId},
-    state_machine::{ReplicatedState, Summary, index_of, store::StateDb},
+    raft::{data_dir::Part, fault::Fault, problems::Problems},
+    state_machine::ReplicatedState,
 };
 
 /// A replica that needs longer than this to store or apply an entry, or to answer, does not count as working. A busy
 /// machine is late by far less, and an operator sees the problem within five seconds.
 pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 
-/// What this replica knows about another voter.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct PeerRecord {
-    /// Since when it has been a voter, as far as this process has seen.
-    pub(crate) known_since: Option<Instant>,
-    /// The result of the last comparison with it.
-    pub(crate) differs: bool,
-    /// Its summary, until this replica has applied enough to compare it.
-    pub(crate) uncompared: Option<Summary>,
-}
-
-/// Shared by the peer server, the auditor and the health check.
+/// The condition of this replica. The node reports it in its health, and the peer server tells it to the other replicas.
 #[derive(Debug)]
-pub struct Audit {
+pub struct Condition {
     pub(crate) state: Arc<ReplicatedState>,
     /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
@@ -42,11 +30,10 @@ pub struct Audit {
     pub(crate) repair_obstacle: Problems<()>,
     /// On the disk of the data directory.
     pub(crate) room: Mutex<Room>,
-    peers: Mutex<BTreeMap<RaftId, PeerRecord>>,
     progress: Mutex<Lag>,
 }
 
-impl Audit {
+impl Condition {
     pub fn new(state: Arc<ReplicatedState>) -> Self {
         Self {
             state,
@@ -54,7 +41,6 @@ impl Audit {
             old_log_damage: OnceLock::new(),
             repair_obstacle: Problems::default(),
             room: Mutex::default(),
-            peers: Mutex::default(),
             progress: Mutex::default(),
         }
     }
@@ -67,10 +53,6 @@ impl Audit {
 
     pub(crate) fn is_full(&self) -> bool {
         *self.room.lock() != Room::Enough
-    }
-
-    pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<RaftId, PeerRecord>> {
-        self.peers.lock()
     }
 
     fn progress(&self) -> MutexGuard<'_, Lag> {
@@ -115,27 +97,6 @@ impl Lag {
     fn keeps_up(&self, now: Instant) -> bool {
         self.complete_at.is_some_and(|at| now.saturating_duration_since(at) <= STALL_MAX)
     }
-}
-
-/// Whether another replica's state contradicts this one's; `None` if this one must apply more entries first. `db` has
-/// at least what `own` describes. Blocks.
-pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Option<bool>, Fault> {
-    let own_id = own.position.last_applied;
-    let other_id = other.position.last_applied;
-    // Applied entries are committed, so they are all in one log, in which term and index grow together (the State
-    // Machine Safety Property in figure 3 of the Raft paper).
-    if own_id.cmp(&other_id) != own_id.map(|id| id.index).cmp(&other_id.map(|id| id.index)) {
-        return Ok(Some(true));
-    }
-    // Only the replica that is ahead can compute the digest at the other's position.
-    if own_id < other_id {
-        return Ok(None);
-    }
-    // The other replica's orders must be exactly those that this one made from the same entries: the same, and no fewer.
-    let has_same = db.digest_at(other.totals.orders)? == Some(other.totals.digest);
-    let next = db.order(other.totals.orders.saturating_add(1))?;
-    let lacks_next = next.is_some_and(|order| order.log_index <= index_of(other_id));
-    Ok(Some(!has_same || lacks_next))
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@
 //! Begin with [`ReplicatedState::apply`], then read [`store`].
 
 pub mod adapter;
+pub(crate) mod comparison;
 pub mod condition;
 mod feed;
 mod index;

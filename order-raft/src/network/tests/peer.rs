@@ -28,7 +28,7 @@ use crate::{
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
-    state_machine::{ReplicatedState, condition::Audit},
+    state_machine::{ReplicatedState, condition::Condition},
 };
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -145,7 +145,7 @@ impl TestServer {
         let state = ReplicatedState::open(data.path()).unwrap();
         let failing = Arc::clone(&state);
         let config = PeerServerConfig {
-            audit: Arc::new(Audit::new(Arc::clone(&state))),
+            condition: Arc::new(Condition::new(Arc::clone(&state))),
             peer,
             peers: Arc::clone(&peers),
             on_offer: Box::new(|_| {}),

@@ -321,7 +321,7 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     // A buy of 999 is rejected.
     let own = with_buys(&[1, 2, 999]);
     let differs = |other: &Summary| {
-        crate::state_machine::condition::differs(&own.0.summary(), &own.0.flush_db().unwrap(), other).unwrap()
+        crate::state_machine::comparison::differs(&own.0.summary(), &own.0.flush_db().unwrap(), other).unwrap()
     };
     for (quantities, expected) in [
         (&[][..], Some(false)),

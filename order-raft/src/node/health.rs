@@ -1,0 +1,151 @@
+//! Describes the health of this replica, and what it can see of the others, for `GET /health` and `bazaar status`.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use bazaar_protocol::api::{Health, ReplicaProblem, Role};
+use bazaar_server::link::isolation;
+use bazaar_shop::version;
+
+use super::Node;
+use crate::{
+    network::messages::LinkKind,
+    raft::{data_dir, types::RaftId},
+    state_machine::condition::STALL_MAX,
+};
+
+impl Node {
+    /// The response of `GET /health`.
+    pub fn health(&self) -> Health {
+        let status = self.status();
+        let now = Instant::now();
+        Health {
+            id: self.id(),
+            role: status.role,
+            leader: self.present_leader(&status),
+            term: status.term,
+            ready: self.is_ready(status.role) && !self.is_stalled(status.role),
+            quorum_ack_age_ms: status.quorum_ack_age_ms(now),
+            last_log_index: status.last_log_index,
+            committed: status.committed.map(|id| id.index),
+            applied: status.applied.map(|id| id.index),
+            orders: self.state.totals().orders,
+            cluster_version: self.state.cluster_version(),
+            program_version: version::NEWEST,
+            catalog: Some(if status.role == Role::Leader {
+                self.catalog.status()
+            } else {
+                self.catalog.status_as_follower()
+            }),
+            cluster_id: Some(self.cluster_id.clone()),
+            expected_cluster_id: self.expected_cluster(),
+            uptime_ms: self.roster().uptime().as_millis() as u64,
+            frontends: self.roster().list(now),
+            voters: self.voters(),
+            problems: self.problems(),
+            warnings: self.warnings(),
+            no_space: status.role == Role::Leader && self.lacks_space(),
+            sync_ms: self.log.sync_time().as_millis() as u64,
+            isolated: isolation::is_isolated(),
+            round_trips_ms: self.round_trips_ms(),
+            damaged_copies: data_dir::copies(&self.data),
+        }
+    }
+
+    fn warnings(&self) -> BTreeMap<String, Vec<String>> {
+        let mut all = self.heard_warnings.lock().clone();
+        all.insert(format!("replica {}", self.id()), bazaar_server::telemetry::warnings::all());
+        all.retain(|_, warnings| !warnings.is_empty());
+        all
+    }
+
+    /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
+    pub(crate) fn why_not_following(&self) -> Option<String> {
+        if self.rejoins && self.status().role == Role::Learner {
+            Some("it is being repaired, and has no vote yet".into())
+        } else if !self.hears_leader() {
+            Some(self.why_no_leader())
+        } else if self.log.unsynced_for() > STALL_MAX {
+            Some("its disk does not complete writes".into())
+        } else if !self.condition.keeps_up() {
+            Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
+        } else {
+            None
+        }
+    }
+
+    /// Why this replica has no leader, as far as it knows.
+    pub fn why_no_leader(&self) -> String {
+        let report = self.raft_metrics();
+        let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
+        let others = voters.iter().filter(|voter| **voter != self.raft_id);
+        let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
+        if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
+            "this replica does not hear from a leader; an election may be in progress".into()
+        } else {
+            format!("no leader can be elected without a quorum: {}", failures.join("; "))
+        }
+    }
+
+    /// Whether this replica cannot read some of its old data.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.condition.damage().is_some()
+    }
+
+    /// Why replicas, including this one, cannot be relied on right now.
+    fn problems(&self) -> Vec<ReplicaProblem> {
+        let own = self.id();
+        let mut problems = Vec::new();
+        let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
+        if isolation::is_isolated() {
+            add(own, format!("replica {own} is isolated from the other replicas"));
+        }
+        if self.is_damaged() {
+            let obstacle = self.condition.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
+            add(own, format!("replica {own} has damaged data, and votes until it is repaired{obstacle}"));
+        }
+        if self.condition.is_full() {
+            add(own, format!("the disk of replica {own} is full"));
+        }
+        if let Some(problem) = self.state.snapshot_problem() {
+            add(own, format!("replica {own} cannot create a snapshot: {problem}"));
+        }
+        if self.log.unsynced_for() > STALL_MAX {
+            add(own, format!("the disk of replica {own} does not complete writes"));
+        }
+        for (&id, record) in self.comparisons.lock().iter() {
+            let replica = id.replica;
+            let peer = self.peers.get(id);
+            let heard_at = peer.state().status.as_ref().map(|(_, arrived)| *arrived).max(record.known_since);
+            if record.differs {
+                add(replica, format!("replicas {own} and {replica} have different orders"));
+            } else if heard_at.is_some_and(|at| at.elapsed() > STALL_MAX) {
+                add(replica, format!("replica {own} cannot reach replica {replica}"));
+            } else if peer.link(LinkKind::Control).is_some_and(|link| link.is_unstable()) {
+                add(replica, format!("replica {own} keeps losing contact with replica {replica}"));
+            }
+        }
+        let report = self.raft_metrics();
+        // A request for a vote must return within the shortest election timeout, with time left to store the vote.
+        let round_trip_max = Duration::from_millis(self.config.raft.election_min_ms) * 4 / 5;
+        for voter in report.membership_config.voter_ids() {
+            if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
+                let other = voter.replica;
+                let millis = time.as_millis();
+                let enough = (millis * 2).next_multiple_of(100);
+                let problem = format!(
+                    "the round trip from replica {own} to replica {other} takes {millis} ms, too long for an election; \
+                     unless the link is congested, set raft.election_min_ms = {enough} and raft.election_max_ms = {}",
+                    enough * 2
+                );
+                add(other, problem);
+            }
+            if let Some(problem) = self.why_stalled(&report, voter) {
+                add(voter.replica, problem);
+            }
+        }
+        problems
+    }
+}

@@ -1,0 +1,29 @@
+//! Adds new orders and events to the index by which queries search them. Every replica does this for itself, some time
+//! after apply, so that trades do not wait for the index.
+
+use std::{sync::Arc, time::Duration};
+
+use bazaar_server::ticks;
+use tokio_util::sync::CancellationToken;
+
+use super::Node;
+
+/// How often the index is extended while trades go on. With a longer pause, more orders share one row of the index, but
+/// a query finds more orders that are not indexed yet.
+const INDEX_EVERY: Duration = Duration::from_millis(500);
+
+/// Extends the index until `shutdown`. A step that has begun is finished first, because a repair may move the database
+/// as soon as this function has returned.
+pub(super) async fn extend_index(node: &Node, shutdown: &CancellationToken) {
+    let mut ticks = ticks(INDEX_EVERY);
+    let mut applied = node.state.watch_applied();
+    while !shutdown.is_cancelled() {
+        let state = Arc::clone(&node.state);
+        // The database reports its own faults, which stop or repair the replica.
+        let has_more = matches!(tokio::task::spawn_blocking(move || state.extend_index()).await, Ok(Ok(true)));
+        if !has_more {
+            shutdown.run_until_cancelled(applied.changed()).await;
+            shutdown.run_until_cancelled(ticks.tick()).await;
+        }
+    }
+}

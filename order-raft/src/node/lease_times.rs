@@ -1,0 +1,47 @@
+//! Shortens the pause that leases cause after a failure.
+//!
+//! The leader grants the catalog a lease, during which the catalog and the caches answer lookups by themselves. After a
+//! failure, responses to trades may have to wait until that lease has ended. The configured TTL is the upper bound for
+//! the wait, and the two functions here usually make it shorter. The loop in [`super::peer_links`] calls them on the
+//! leader. `docs/internals/leases.md` has the rules.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::{membership::quorum_value, raft::types::StoredMembership};
+
+/// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
+const NEARBY_TTL_PERCENT: u32 = 70;
+
+/// Tells the gate when the leases of earlier leaders end, once a quorum has reported that (R4).
+pub(super) fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
+    // A quorum of members that this leader has chosen need not overlap the quorums of its predecessors.
+    if members.log_id().is_some_and(|id| id.leader_id.term >= term) {
+        return;
+    }
+    let clock = node.peers.clock;
+    let end = quorum_value(members, |id| {
+        if id == node.raft_id {
+            let now = clock.now();
+            return Some(now.plus(node.peers.promises.lock().remaining_before(term, now)));
+        }
+        let ack = node.peers.get(id).state().acknowledged(term)?;
+        Some(clock.at(ack.received).plus(ack.earlier_leases))
+    });
+    if let Some(end) = end {
+        node.gate.earlier_leases_end(term, end);
+    }
+}
+
+/// A shorter lease lets trades continue sooner after its holder or its leader has failed. It loses one round trip to the
+/// quorum, and about one on its way to the holder.
+pub(super) fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration>) {
+    let leases = node.config.leases;
+    let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
+    *node.peers.short_lease.lock() = match round_trip {
+        Some(time) if node.gate.has_outlasted_predecessors(term) => Some((term, leases.ttl().min(nearby + time * 2))),
+        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members that
+        // this leader adds know of them, and can tell its successor.
+        _ => None,
+    };
+}

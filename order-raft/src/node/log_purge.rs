@@ -1,0 +1,105 @@
+//! Decides when a replica deletes old entries from its log.
+//!
+//! An entry can be *purged* once a snapshot covers it. But a follower that still lacks the entry then needs the whole
+//! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to need.
+//! [`limit_log_size`] protects the disk, and purges whatever the followers need. The loop in [`super::leader_duties`]
+//! calls both, on every replica.
+
+use super::Node;
+use crate::{
+    network::messages::LinkKind,
+    raft::types::{RaftId, RaftMetrics},
+};
+
+/// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
+/// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
+/// size of the log still applies.
+pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
+    // A damaged snapshot replaces no entries, and the state of another replica must reach the log.
+    if node.state.old_damage().is_some() {
+        return;
+    }
+    let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
+    let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
+    let is_catching_up = |id: RaftId| {
+        let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
+        // A transfer can crowd out heartbeats and new connections, and it may follow one that failed.
+        let is_restoring = node.peers.get(id).state().is_restoring();
+        is_restoring || (!has_failed && node.answered_recently(report, id))
+    };
+    let mut followers = report.replication.iter().flatten();
+    if !followers.any(|(id, matched)| matched.is_none_or(|last| last.index < through) && is_catching_up(*id)) {
+        // A trigger fails only when Raft has stopped, and then the process exits anyway.
+        let _ = node.raft.trigger().purge_log(through).await;
+    }
+}
+
+/// How to reduce the size of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LogAction {
+    Keep,
+    /// Build a snapshot first, so that the older half can be purged.
+    Snapshot,
+    PurgeThrough(u64),
+}
+
+/// Log entries differ in size by a factor of thousands, so a limit on their number alone could fill the disk. A log
+/// with too many bytes loses its older half as soon as a snapshot covers it.
+fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: Option<u64>) -> LogAction {
+    let middle = first + (last - first) / 2;
+    if bytes <= bytes_max {
+        LogAction::Keep
+    } else if snapshot.is_some_and(|snapshot| snapshot >= middle) {
+        // The newer half stays, so that a follower that is a little behind needs no snapshot.
+        LogAction::PurgeThrough(middle)
+    } else {
+        // Until a snapshot has these entries, a restart or a follower may need them (Raft paper, section 7).
+        LogAction::Snapshot
+    }
+}
+
+pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
+    let bytes = match node.log.file_bytes() {
+        Ok(bytes) => bytes,
+        Err(error) => return tracing::warn!(%error, "cannot read the size of the log"),
+    };
+    let bounds = node.log.bounds();
+    let Some(first) = bounds.first else { return };
+    let Some(last) = bounds.last else { return };
+    let snapshot = report.snapshot.map(|last| last.index);
+    // A trigger fails only when Raft has stopped, and then the process exits anyway.
+    let _ = match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
+        LogAction::Keep => Ok(()),
+        LogAction::Snapshot => node.raft.trigger().snapshot().await,
+        LogAction::PurgeThrough(index) => {
+            tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
+            let purged = node.raft.trigger().purge_log(index).await;
+            // Raft postpones the purge while it sends these entries. A follower that is slower than the trades would
+            // do that for ever and fill this disk, so it gets a snapshot instead.
+            for (id, matched) in report.replication.iter().flatten() {
+                if matched.is_none_or(|last| last.index < index)
+                    && let peer = node.peers.get(*id)
+                    && !peer.state().is_restoring()
+                    && let Some(link) = peer.link(LinkKind::Bulk)
+                {
+                    link.close();
+                }
+            }
+            purged
+        }
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LogAction, log_action};
+
+    #[test]
+    fn a_log_over_its_limit_loses_its_older_half_once_a_snapshot_covers_it() {
+        assert_eq!(log_action(100, 100, (10, 30), Some(30)), LogAction::Keep);
+        assert_eq!(log_action(101, 100, (10, 30), None), LogAction::Snapshot);
+        assert_eq!(log_action(101, 100, (10, 30), Some(19)), LogAction::Snapshot);
+        assert_eq!(log_action(101, 100, (10, 30), Some(20)), LogAction::PurgeThrough(20));
+        assert_eq!(log_action(101, 100, (10, 10), Some(10)), LogAction::PurgeThrough(10));
+    }
+}

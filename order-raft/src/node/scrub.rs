@@ -1,0 +1,66 @@
+//! Reads the whole log and state from time to time, because RocksDB verifies a checksum only when it reads the data.
+//!
+//! A follower hardly ever reads old data. Without a *scrub*, it would find damage only when it becomes the leader, and
+//! by then there may be no quorum left to repair it. A scrub only records the damage; [`super::repair`] acts on it.
+
+use std::time::Duration;
+
+use bazaar_server::offload;
+use tokio::time::sleep;
+
+use super::Node;
+use crate::{raft::fault::Fault, state_machine::store::FAMILIES};
+
+/// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
+const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
+/// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
+const SCRUB_PAUSE: Duration = Duration::from_millis(50);
+
+/// Scrubs now, and again after each pause of [`SCRUB_EVERY`]. Never returns.
+pub(super) async fn repeat(node: &Node) {
+    loop {
+        scrub(node).await;
+        sleep(SCRUB_EVERY).await;
+    }
+}
+
+async fn scrub(node: &Node) {
+    // Raft does not need this data now, so the replica goes on. `repair.rs` decides when it can leave.
+    let log = scrub_log(node).await.inspect_err(|fault| {
+        if fault.is_untrusted() {
+            node.condition.old_log_damage.get_or_init(|| fault.clone());
+        }
+    });
+    // The state records its own damage.
+    let state = scrub_state(node).await;
+    match log.and(state) {
+        Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
+        Err(error) => tracing::error!(%error, "cannot read all stored data"),
+    }
+}
+
+async fn scrub_log(node: &Node) -> Result<(), Fault> {
+    // Stop at the current end, or the scrub would follow a growing log forever.
+    let end = node.log.bounds().last.map(|id| id.index);
+    let mut next = Some(0);
+    while let Some(start) = next
+        && next <= end
+    {
+        sleep(SCRUB_PAUSE).await;
+        let log = node.log.clone();
+        next = offload(move || log.scrub(start)).await?;
+    }
+    Ok(())
+}
+
+async fn scrub_state(node: &Node) -> Result<(), Fault> {
+    for family in FAMILIES {
+        let mut next = Some(Vec::new());
+        while let Some(key) = next {
+            sleep(SCRUB_PAUSE).await;
+            let db = node.state.flush_db()?;
+            next = offload(move || db.scrub(family, &key)).await?;
+        }
+    }
+    Ok(())
+}
