@@ -1,7 +1,7 @@
 //! The routes of the admin listener: Raft state, log, inventory, backups, snapshots, leadership transfers and
 //! membership.
 
-use std::{fs, io, path::PathBuf, sync::Arc, time::Instant};
+use std::{fs, io, sync::Arc, time::Instant};
 
 use axum::{
     extract::State,
@@ -28,46 +28,22 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::outline::Outline;
+use super::{admin_state::Admin, outline::Outline};
 use crate::{
-    catalog_sync::gate::Gate,
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
     membership::joining,
-    node::{Node, read_index::ReadIndex},
+    node::read_index::ReadIndex,
     raft::{
         data_dir::LOG_FOLDER,
-        events::Events,
         fault::Fault,
-        log_store::{
-            LogStore,
-            view::{entry_view, log_view, position},
-        },
+        log_store::view::{entry_view, log_view, position},
     },
-    state_machine::{self, invariants},
+    state_machine::invariants,
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 /// Most log entries in a response.
 const LOG_ENTRIES_MAX: usize = 1_000;
-
-/// What the routes and the metrics of this listener show.
-pub struct Admin {
-    pub node: Arc<Node>,
-    pub state: Arc<state_machine::ReplicatedState>,
-    pub log: LogStore,
-    pub gate: Arc<Gate>,
-    pub events: Arc<Events>,
-    /// The data directory.
-    pub data: PathBuf,
-}
-
-impl Admin {
-    /// This replica's state, as the source of a backup.
-    pub(super) fn source(&self) -> backup::Source {
-        let cluster_id = self.node.cluster_id().to_owned();
-        backup::Source { state: Arc::clone(&self.state), cluster_id, replica: self.node.id() }
-    }
-}
 
 type Shared = State<Arc<Admin>>;
 
@@ -98,7 +74,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
         .routes(routes!(read_index));
     let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
-    let routes = routes.merge(backup::state_route(Some(admin.source()), tls).into());
+    let routes = routes.merge(backup::state_route(Some(backup::Source::of(&admin)), tls).into());
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
     let routes = routes.merge(liveness_and_metrics(move || gauges::update(&admin)));
     let about = "The state of this replica, snapshots, backups, leadership transfers and membership changes. The state \

@@ -29,7 +29,7 @@ use utoipa::ToSchema;
 
 use crate::{
     backup::replacement::{STATE_PATH, StateRequest},
-    http::{LEADER_ERRORS, admin::Admin},
+    http::{LEADER_ERRORS, admin_state::Admin},
     raft::data_dir::DATA_FORMAT,
     snapshot_dir::SnapshotDir,
     state_machine::{
@@ -58,6 +58,13 @@ pub(crate) struct Source {
     pub(crate) replica: ReplicaId,
 }
 
+impl Source {
+    pub(super) fn of(admin: &Admin) -> Self {
+        let cluster_id = admin.node.cluster_id().to_owned();
+        Self { state: Arc::clone(&admin.state), cluster_id, replica: admin.node.id() }
+    }
+}
+
 /// A backup that is being sent. It keeps the checkpoint, whose files the archive reads, from being deleted.
 struct Outgoing {
     archive: Archive<SnapshotDir>,
@@ -82,7 +89,7 @@ struct BackupFile(String);
 pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester) -> Result<Response, ApiFailure> {
     requester.log("send a backup");
     admin.node.catch_up().await?;
-    respond(admin.source()).await
+    respond(Source::of(&admin)).await
 }
 
 /// The route from which a damaged replica fetches this replica's state. It works without Raft. `source` is `None` if

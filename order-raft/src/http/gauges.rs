@@ -6,7 +6,7 @@ use bazaar_protocol::{ReplicaId, api::Role};
 use bazaar_server::telemetry::process::note_disk;
 use parking_lot::Mutex;
 
-use crate::{http::admin::Admin, metrics::*, node::Node};
+use crate::{http::admin_state::Admin, metrics::*, node::Node};
 
 const ROLES: [(Role, &str); 4] = [
     (Role::Leader, "leader"),

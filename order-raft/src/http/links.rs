@@ -26,7 +26,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::service::submit;
+use super::submit::submit;
 use crate::node::Node;
 
 /// The most links from frontends and the catalog that may be open at once. Each frontend needs two.

@@ -26,11 +26,13 @@
 //! Begin with [`service::routes`], then read `LinkedClient::serve` in `links.rs`.
 
 pub mod admin;
+pub mod admin_state;
 pub(crate) mod backup;
 mod gauges;
 mod links;
 mod outline;
 pub mod service;
+mod submit;
 
 use bazaar_protocol::ErrorKind;
 

@@ -1,6 +1,6 @@
 //! The routes of the service listener: links, trades, order reads and health.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use axum::{
     extract::{FromRequest, Path, Request, State},
@@ -14,12 +14,12 @@ use bazaar_protocol::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         cluster_number::is_own, schemas::order_example, trade_result,
     },
-    internal::{Submitted, headers},
-    limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
+    internal::headers,
+    limits::{INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{OrderByNumber, OrdersAfter},
 };
 use bazaar_server::{
-    ApiFailure, JsonResponse, Payload, Query, RequestContext, Routes, Tls,
+    ApiFailure, JsonResponse, Payload, Query, Routes, Tls,
     http::{
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         middleware::may_have_client_key,
@@ -27,7 +27,6 @@ use bazaar_server::{
     },
     openapi::{self, KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
     security::tls::Identity,
-    telemetry::request_log,
 };
 use bazaar_shop::Operation;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -35,7 +34,10 @@ use tokio_util::sync::CancellationToken;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use crate::{http::LEADER_ERRORS, node::Node};
+use crate::{
+    http::{LEADER_ERRORS, submit::submit},
+    node::Node,
+};
 
 type Shared = State<Arc<Node>>;
 
@@ -242,27 +244,6 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     }
     let Fields { orders } = parse_object(body)?;
     Ok(orders.is_some())
-}
-
-/// Checks the size of a request, submits its operations, and waits for their decisions. Logs the request if it was
-/// slow.
-pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
-    if operations.is_empty() || operations.iter().map(Operation::weight).sum::<usize>() > BATCH_TRADES_MAX {
-        return Err(ApiError::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
-    }
-    let count = operations.len();
-    let started = Instant::now();
-    let submitted = node.submit(operations).await?;
-    let context = RequestContext::current();
-    let request = context.as_ref().map(|context| context.id.as_str());
-    let index = submitted.log_index;
-    let elapsed = started.elapsed();
-    if request_log::is_slow(elapsed) && request_log::may_log() {
-        tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "trades were answered slowly");
-    } else {
-        tracing::debug!(request, index, count, "trades answered");
-    }
-    Ok(submitted)
 }
 
 /// Read an order

@@ -19,7 +19,7 @@ use openraft::{
 };
 
 use super::{
-    client::{PeerError, call},
+    call::{PeerError, call},
     messages::{Appended, ToPeer},
     peers::{Acknowledged, Peer, Peers},
 };

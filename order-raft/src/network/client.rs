@@ -17,7 +17,7 @@ use futures::{Stream, StreamExt, stream};
 use openraft::{
     RaftNetworkFactory,
     base::{BoxFuture, BoxStream},
-    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    errors::{RPCError, ReplicationClosed, StreamingError},
     network::{RPCOption, RaftNetworkV2},
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -26,12 +26,12 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     append::{self, AppendItem, Follower},
-    messages::{LinkKind, PeerHello, PeerReply, ToPeer},
+    call::{PeerError, call},
+    messages::{LinkKind, PeerHello, ToPeer},
     peers::{DialFailure, Peer, Peers},
     snapshot_send,
 };
@@ -47,39 +47,6 @@ use crate::{
 /// Pause after a peer rejected a snapshot. Each attempt reads the whole snapshot, and the cause, such as a full disk,
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
-
-/// Why a call to a peer has no result.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PeerError {
-    /// There is no link. The call was not sent.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The call may have been executed.
-    #[error("the link closed")]
-    Closed,
-    /// The call could not be executed, for example because the peer's Raft has stopped.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<PeerError> for RPCError<TypeConfig> {
-    fn from(error: PeerError) -> Self {
-        match error {
-            // Raft pauses before it calls an unreachable peer again, but not after a network error.
-            PeerError::Unreachable(_) | PeerError::Failed(_) => Unreachable::new(&error).into(),
-            PeerError::Closed => NetworkError::new(&error).into(),
-        }
-    }
-}
-
-/// Sends a call at once. The result waits for the reply.
-pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
-    link: &LinkSender<ToPeer>,
-    make: F,
-) -> impl Future<Output = Result<T, PeerError>> + use<T, F> {
-    let reply = link.call(make, None);
-    async move { reply.await.map_err(|_| PeerError::Closed)?.map_err(PeerError::Failed) }
-}
 
 /// Verifies a snapshot before it is sent. May read all of it. The checksums of the transfer cannot detect that the original
 /// is corrupt.

@@ -22,11 +22,13 @@
 //! record what they learn in [`Peers`], which the rest of the replica reads.
 
 pub mod append;
+mod call;
 mod client;
 mod formats;
 pub mod messages;
 mod peers;
 mod promises;
+mod raft_peer;
 mod server;
 pub mod snapshot_receive;
 mod snapshot_send;
@@ -38,5 +40,6 @@ pub use self::{
     client::{PeerClient, PeerLinks, PeerNetwork},
     peers::{Liveness, Peers},
     promises::Promises,
-    server::{PeerServerConfig, RaftPeer, serve_peers},
+    raft_peer::RaftPeer,
+    server::{PeerServerConfig, serve_peers},
 };

@@ -27,12 +27,8 @@ use bazaar_server::{
 use bazaar_shop::{Timestamp, version};
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
-    EntryPayload, Raft, Snapshot,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
-    },
-    storage::RaftStateMachine,
+    EntryPayload,
+    raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse},
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -41,6 +37,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Peers,
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
+    raft_peer::RaftPeer,
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
     votes::RecentAnswers,
 };
@@ -50,9 +47,8 @@ use crate::{
         fault::Fault,
         formats::Plain,
         problems::Problems,
-        types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+        types::{LogId, RaftId, TypeConfig},
     },
-    snapshot_dir::SnapshotDir,
     state_machine::condition::Condition,
 };
 
@@ -62,69 +58,6 @@ const LINKS_MAX: usize = 64;
 const CALLS_IN_FLIGHT_MAX: usize = 64;
 /// As often as the pings of the link.
 const STATUS_EVERY: Duration = Duration::from_millis(200);
-
-/// The calls that a replica accepts from its peers. The peer receives the text of an error. Tests use a fake.
-pub trait RaftPeer: Clone + Send + Sync + 'static {
-    /// Handles log entries or a heartbeat. Calls start in the order in which the leader sent them.
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>>> + Send;
-
-    fn vote(&self, request: VoteRequest<TypeConfig>) -> impl Future<Output = Result<VoteResponse<TypeConfig>>> + Send;
-
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<VoteResponse<TypeConfig>>> + Send;
-
-    fn transfer_leader(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<TransferLeaderResponse<TypeConfig>>> + Send;
-
-    /// Installs a snapshot that is complete, verified and durable. The folder is deleted afterwards, so files to keep
-    /// must be moved out of it.
-    fn install(
-        &self,
-        vote: Vote,
-        meta: SnapshotMeta,
-        received: SnapshotDir,
-    ) -> impl Future<Output = Result<SnapshotResponse<TypeConfig>>> + Send;
-}
-
-impl<SM> RaftPeer for Raft<TypeConfig, SM>
-where
-    SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotDir>,
-{
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
-        Ok(self.append_entries(request).await?)
-    }
-
-    async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        Ok(Raft::vote(self, request).await?)
-    }
-
-    async fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        Ok(Raft::pre_vote(self, request).await?)
-    }
-
-    async fn transfer_leader(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> Result<TransferLeaderResponse<TypeConfig>> {
-        Ok(self.handle_transfer_leader(request).await?)
-    }
-
-    async fn install(
-        &self,
-        vote: Vote,
-        meta: SnapshotMeta,
-        received: SnapshotDir,
-    ) -> Result<SnapshotResponse<TypeConfig>> {
-        Ok(self.install_full_snapshot(vote, Snapshot { meta, snapshot: received }).await?)
-    }
-}
 
 pub struct PeerServerConfig<P> {
     /// This replica.

@@ -14,7 +14,7 @@ use bazaar_protocol::status::events::EventDetails;
 use bazaar_server::telemetry::process::require_room;
 use openraft::raft::SnapshotResponse;
 
-use super::{messages::SnapshotOffer, server::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};
+use super::{messages::SnapshotOffer, raft_peer::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::{
     raft::types::TypeConfig,
     snapshot_dir::{SnapshotDir, check_manifest},

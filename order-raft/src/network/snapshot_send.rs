@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 
 use super::{
-    client::{PeerError, call},
+    call::{PeerError, call},
     messages::{SnapshotOffer, ToPeer},
 };
 use crate::{

@@ -19,10 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup::replacement,
-    http::{
-        admin::{self, Admin},
-        service,
-    },
+    http::{admin, admin_state::Admin, service},
     membership::identity::Identity,
     metrics::METRICS,
     node::start::{Started, Stores, start},

@@ -30,7 +30,7 @@ use tokio::{
 use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network, network_of, peers};
 use super::{
     Liveness, PeerNetwork,
-    client::{PeerError, call},
+    call::{PeerError, call},
     messages::{LinkKind, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
 };
 use crate::{

@@ -1,0 +1,21 @@
+//! The state that the handlers of the admin listener share.
+
+use std::{path::PathBuf, sync::Arc};
+
+use crate::{
+    catalog_sync::gate::Gate,
+    node::Node,
+    raft::{events::Events, log_store::LogStore},
+    state_machine,
+};
+
+/// What the routes and the metrics of the admin listener show.
+pub struct Admin {
+    pub node: Arc<Node>,
+    pub state: Arc<state_machine::ReplicatedState>,
+    pub log: LogStore,
+    pub gate: Arc<Gate>,
+    pub events: Arc<Events>,
+    /// The data directory.
+    pub data: PathBuf,
+}

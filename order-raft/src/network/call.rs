@@ -1,0 +1,41 @@
+//! Sends one call to another replica, and says how a call can fail.
+
+use bazaar_server::link::LinkSender;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use serde::de::DeserializeOwned;
+
+use super::messages::{PeerReply, ToPeer};
+use crate::raft::types::TypeConfig;
+
+/// Why a call to a peer has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PeerError {
+    /// There is no link. The call was not sent.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The call may have been executed.
+    #[error("the link closed")]
+    Closed,
+    /// The call could not be executed, for example because the peer's Raft has stopped.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<PeerError> for RPCError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        match error {
+            // Raft pauses before it calls an unreachable peer again, but not after a network error.
+            PeerError::Unreachable(_) | PeerError::Failed(_) => Unreachable::new(&error).into(),
+            PeerError::Closed => NetworkError::new(&error).into(),
+        }
+    }
+}
+
+/// Sends a call at once. The result waits for the reply.
+pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
+    link: &LinkSender<ToPeer>,
+    make: F,
+) -> impl Future<Output = Result<T, PeerError>> + use<T, F> {
+    let reply = link.call(make, None);
+    async move { reply.await.map_err(|_| PeerError::Closed)?.map_err(PeerError::Failed) }
+}
