@@ -1,8 +1,8 @@
 //! Sends log entries and heartbeats, and records which of them a follower has acknowledged.
 //!
-//! Leases and reads rest on that record, not on openraft's. openraft credits the reply to an append to all later appends
-//! without entries, which the follower may never have received. Its own times therefore only decide when it accepts
-//! writes and votes (ADR 0018).
+//! Leases and reads depend on when a follower last accepted its leader, and they use our record of that. openraft's own
+//! record can be too recent: it credits the reply to an append to all later appends without entries, which the follower
+//! may never have received. So openraft's times only decide when openraft accepts writes and votes (ADR 0018).
 
 use std::{
     sync::Arc,
@@ -29,19 +29,20 @@ use crate::raft::types::{LogId, TypeConfig};
 const PIPELINE_APPENDS_MAX: usize = 16;
 /// If no entries follow a commit for this long, the follower gets the commit index in an append of its own.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
-/// An append carries the commit index after this many bytes of entries. That is about fifty trades, which a follower
-/// applies in less time than its disk needs for a sync.
+/// While trades go on, an append carries the commit index only once per this many bytes of entries. That is about fifty
+/// trades, which a follower applies in less time than its disk needs for a sync.
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
 /// How long the next heartbeat waits for the reply to this one. Reads that arrive meanwhile share that next heartbeat.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(5);
-/// Larger appends are worth one more round trip to find out whether the follower can use them.
+/// If the first append of a stream has more bytes of commands than this, the leader first asks whether the follower can
+/// use it.
 const GUESS_BYTES_MAX: usize = 64 * 1024;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Response = AppendEntriesResponse<TypeConfig>;
 pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// A peer with one of the links to it.
+/// A follower, and the link over which this leader sends it entries or heartbeats.
 pub(super) struct Follower {
     pub(super) peers: Arc<Peers>,
     pub(super) peer: Arc<Peer>,
@@ -49,7 +50,8 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Sends an append or a heartbeat at once. The result waits for the reply, and records it.
+    /// Sends an append or a heartbeat at once. The returned future waits for the reply, and records it in the peer's
+    /// state.
     pub(super) fn append(&self, request: Request) -> impl Future<Output = Result<Response, PeerError>> + use<> {
         let peers = Arc::clone(&self.peers);
         let peer = Arc::clone(&self.peer);
@@ -68,7 +70,7 @@ impl Follower {
                     peers.acknowledged.notify_waiters();
                 }
                 Response::HigherVote(vote) => peer.state().higher_vote = Some(vote),
-                // Its log is not what it was at the vote.
+                // The follower's log has changed since it voted.
                 Response::Conflict if has_entries => peer.state().common_log = None,
                 Response::Conflict | Response::PartialSuccess(_) => {}
             }
@@ -80,7 +82,8 @@ impl Follower {
     }
 }
 
-/// Sends `first` and all of `rest`, and returns the results in order. The stream may end early; Raft then starts another.
+/// Sends `first` and all of `rest`, and returns the results in order. The stream may end early; Raft then starts
+/// another.
 pub(super) async fn replicate(
     follower: Follower,
     mut first: Request,
@@ -127,7 +130,9 @@ fn skip_common_entries(peer: &Peer, request: &mut Request) -> bool {
     request.entries.is_empty()
 }
 
-/// Returns the result of a large append without sending it, if the follower has all its entries or would reject it.
+/// Before a large append, asks the follower with two empty appends whether it has the entry before the new ones, and
+/// the last new one. Returns the result for Raft if the follower has all entries or would reject them, and `None` if
+/// the append must be sent.
 async fn try_without_entries(follower: &Follower, request: &Request) -> Result<Option<AppendItem>, PeerError> {
     if command_bytes(request) <= GUESS_BYTES_MAX {
         return Ok(None);
@@ -144,8 +149,8 @@ async fn try_without_entries(follower: &Follower, request: &Request) -> Result<O
     Ok(Some(append_item(response, previous, last).0))
 }
 
-/// Sends a heartbeat, and returns what is known about the follower a moment later. If it is distant, that is its reply
-/// to an earlier heartbeat; several are in flight.
+/// Sends a heartbeat, waits at most [`HEARTBEAT_WAIT_MAX`] for the reply, and answers Raft from the follower's newest
+/// reply. For a distant follower, that is the reply to an earlier heartbeat. Fails if there is no recent reply.
 pub(super) async fn heartbeat(
     follower: Follower,
     request: Request,
@@ -171,8 +176,8 @@ pub(super) async fn heartbeat(
     }
 }
 
-/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which can
-/// wait while trades go on. Raft needs no reply to them, because a reply acknowledges all earlier appends.
+/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which
+/// can wait while trades go on. Raft needs no reply to them, because a reply acknowledges all earlier appends.
 fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
     stream::unfold(input.fuse(), |mut input| async move {
         let mut request = input.next().await?;
@@ -185,8 +190,9 @@ fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl
     })
 }
 
-/// Tells a busy follower the commit index in larger steps than Raft would. No trade waits for a follower to apply an entry,
-/// and applying many together is much less work. Each heartbeat also carries the index, so none stays untold for long.
+/// Removes the commit index from most appends, so that a busy follower learns it in larger steps. No trade waits for a
+/// follower to apply an entry, and applying many entries together is much less work. Each heartbeat still carries the
+/// index, so the follower is never far behind.
 pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
     let mut untold_bytes = 0;
     appends.map(move |mut request| {
@@ -208,12 +214,14 @@ fn command_bytes(request: &Request) -> usize {
     bytes.sum()
 }
 
-/// An accepted append without entries still proves that the logs match up to the previous one (Raft paper, section 5.3).
+/// The last entry that the follower is known to have once it accepts `request`. For an append without entries, that is
+/// the previous entry, up to which the logs then match (Raft paper, section 5.3).
 fn last_log_id(request: &Request) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-/// Converts the reply to an append for openraft. The flag tells whether the peer accepted all entries.
+/// Converts the reply to an append for openraft. `previous` is the entry before those of the append, and `last` is its
+/// last one. The returned flag tells whether the peer has accepted all entries.
 pub fn append_item(response: Response, previous: Option<LogId>, last: Option<LogId>) -> (AppendItem, bool) {
     let is_complete = match &response {
         Response::Success => true,

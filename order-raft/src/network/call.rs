@@ -31,7 +31,7 @@ impl From<PeerError> for RPCError<TypeConfig> {
     }
 }
 
-/// Sends a call at once. The result waits for the reply.
+/// Sends the message that `make` builds at once. The returned future waits for the reply, or until the link closes.
 pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
     link: &LinkSender<ToPeer>,
     make: F,

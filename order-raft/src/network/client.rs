@@ -48,8 +48,8 @@ use crate::{
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 
-/// Verifies a snapshot before it is sent. May read all of it. The checksums of the transfer cannot detect that the original
-/// is corrupt.
+/// A function that verifies the snapshot in a folder before it is sent, and may read all of it. The checksums of the
+/// transfer would not detect that the original is already corrupt.
 type SnapshotCheck = Arc<dyn Fn(&Path) -> anyhow::Result<()> + Send + Sync>;
 
 /// Creates the clients with which openraft calls the other replicas. Clones share their links.
@@ -81,7 +81,8 @@ impl PeerNetwork {
         }
     }
 
-    /// Starts to dial a member, unless another caller has.
+    /// Keeps both links to a member open for as long as the result exists. Callers for the same member and address
+    /// share the links.
     pub fn connect(&self, to: RaftId, member: &Member) -> Arc<PeerLinks> {
         let member = self.peers.ports.apply(to, member);
         let mut connections = self.connections.lock();
@@ -111,6 +112,7 @@ impl PeerNetwork {
     }
 }
 
+/// Dials one link, again whenever it closes, and records the statuses that arrive over it. Never returns.
 async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHello, address: String) {
     let peer = peers.get(hello.to);
     let from = Identity::Replica(hello.from.replica);
@@ -150,13 +152,14 @@ pub struct PeerClient {
     network: PeerNetwork,
     target: RaftId,
     peer: Arc<Peer>,
-    /// The control link if this client sends heartbeats.
+    /// The link that carries this client's appends: the control link for heartbeats, and the bulk link for entries.
     appends: LinkKind,
     _connection: Arc<PeerLinks>,
 }
 
 impl PeerClient {
-    /// The open link, or else the result of the next dial.
+    /// Returns the link of this kind if it is open. Otherwise waits for the next attempt to dial it, and returns that
+    /// result.
     async fn link(&self, kind: LinkKind) -> Result<LinkSender<ToPeer>, PeerError> {
         let mut dialed = self.peer.dialed(kind).subscribe();
         if let Some(link) = self.peer.link(kind) {
@@ -173,7 +176,8 @@ impl PeerClient {
     }
 }
 
-/// Counts a snapshot as being sent to the peer until it is dropped.
+/// While this guard exists, the peer counts as receiving a snapshot, so the leader keeps the log entries that it needs
+/// next.
 struct SendingSnapshot<'a>(&'a Peer);
 
 impl<'a> SendingSnapshot<'a> {
@@ -209,7 +213,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // After a failure, Raft pauses by delaying the first request. So take the link only when that request is here.
+            // After a failure, Raft pauses by delaying the first request. So take the link only when that request is
+            // here.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let follower = self.follower().await?;
             let results: BoxStream<'s, AppendItem> = match self.appends {

@@ -1,5 +1,5 @@
-//! The formats in which replicas send Raft's requests and responses. [`crate::raft::formats`] explains why we do not send
-//! openraft's own types. The order of the fields and variants is part of each format.
+//! The formats in which replicas send Raft's requests and responses. [`crate::raft::formats`] explains why we do not
+//! send openraft's own types. The order of the fields and variants is part of each format.
 
 use anyhow::Result;
 use openraft::raft::{

@@ -28,7 +28,8 @@ pub enum LinkKind {
     Bulk,
 }
 
-/// Opens a link between two replicas. It adds their incarnations to the hello.
+/// The details of the handshake between two replicas. The general handshake names only their numbers, so this adds
+/// their incarnations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
     pub from: RaftId,
@@ -43,12 +44,15 @@ impl Protocol for PeerHello {
     type Down = PeerStatus;
 }
 
-/// The error says why the peer could not execute the call.
+/// The part of a call that says where to send the reply. The reply is a `T`, or a text that says why the peer could not
+/// execute the call.
 pub type PeerReply<T> = ReplyTo<Result<T, String>>;
 
+/// What a replica sends over a link that it has dialed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ToPeer {
-    /// Entries or a heartbeat. If it is acknowledged, leases may last until `lease` after it was sent (R1).
+    /// Log entries or a heartbeat. If the follower acknowledges this message, the leader may count on it for leases
+    /// that end at most `lease` after the message was sent (lease rule R1: a quorum backs every grant).
     Append {
         #[serde(with = "formats")]
         request: AppendEntriesRequest<TypeConfig>,
@@ -62,25 +66,29 @@ pub enum ToPeer {
         PeerReply<Plain<TransferLeaderResponse<TypeConfig>>>,
     ),
     SnapshotBegin(Box<SnapshotOffer>, PeerReply<()>),
-    /// The next bytes of the files, in the order of the offer. A chunk belongs to one file.
+    /// The next bytes of the snapshot's files, in the order of the offer. A chunk never spans two files.
     SnapshotChunk(Bytes, PeerReply<()>),
     SnapshotEnd(PeerReply<Plain<SnapshotResponse<TypeConfig>>>),
     /// Tells the leader that a frontend reaches the sender but not the leader.
     OfferToLead,
     /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
     Forgotten(#[serde(with = "formats")] LogId),
-    /// The sender wants to leave for a repair, and asks whether it can count on the peer.
+    /// The sender wants to leave for a repair, and asks whether the peer stays. The reply is false if the peer wants to
+    /// leave too.
     Stays(PeerReply<bool>),
 }
 
+/// A follower's reply to log entries or to a heartbeat.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Appended {
     #[serde(with = "formats")]
     pub response: AppendEntriesResponse<TypeConfig>,
-    /// For how long leases from before the sender's term can still rest on the follower (R4).
+    /// For how much longer leases may last that earlier leaders granted with this follower's backing. A new leader must
+    /// wait for those leases to end (lease rule R4).
     pub earlier_leases: Duration,
 }
 
+/// Begins the transfer of a snapshot: the leader that sends it, the entries that it covers, and its files.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SnapshotOffer {
     #[serde(with = "formats")]
@@ -90,20 +98,20 @@ pub struct SnapshotOffer {
     pub files: Vec<SnapshotFile>,
 }
 
-/// What a replica says about itself.
+/// What a replica tells the other replicas about itself, over each control link that it has accepted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// The time of its machine.
+    /// The time on the sender's machine.
     pub time: Timestamp,
-    /// The newest cluster version that its program can apply.
+    /// The newest cluster version that the sender's program can apply.
     pub program_version: ClusterVersion,
     pub summary: Summary,
-    /// It cannot read some of its old data, so it should not lead.
+    /// Whether the sender cannot read some of its old data, and so should not lead.
     pub is_damaged: bool,
     pub room: Room,
-    /// The time in which it reaches a quorum.
+    /// The round trip from the sender to a quorum; `None` if the sender reaches no quorum.
     pub quorum_round_trip: Option<Duration>,
-    /// How long its disk needs for a sync.
+    /// How long the sender's disk needs for a sync.
     pub sync_time: Duration,
     pub lost_leader: Option<LostLeader>,
 }
@@ -120,7 +128,7 @@ pub struct LostLeader {
 }
 
 impl PeerStatus {
-    /// Whether it uses the reserve on its disk.
+    /// Whether the sender's disk is so full that its reserve is in use.
     pub fn is_full(&self) -> bool {
         self.room != Room::Enough
     }

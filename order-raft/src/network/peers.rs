@@ -21,15 +21,18 @@ use crate::raft::{
     types::{RaftId, Vote},
 };
 
-/// The time for the control link to recover from the congestion that a snapshot caused.
+/// A follower still counts as restoring for this long after it has installed a snapshot. The control link needs that
+/// time to recover from the congestion of the transfer.
 const AFTER_SNAPSHOT: Duration = Duration::from_secs(5);
-/// Timeouts allow for so many round trips: TCP needs several to repair a loss or to widen its window.
+/// A timeout for a peer includes this many round trips, because TCP needs several to repair a loss or to widen its
+/// window.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
-/// Timeouts allow for so many syncs too. Taking over the leadership needs the most: the peer's vote, that of another
-/// voter, and the first entry, each of which may wait for a sync that has already begun.
+/// A timeout for a peer includes this many syncs of its disk. Taking over the leadership needs the most: the peer's
+/// vote, that of another voter, and the first entry, each of which may wait for a sync that has already begun.
 const SYNCS_PER_TIMEOUT: u32 = 6;
 
-/// All tasks of a process that talk to peers share it.
+/// What this replica knows about all its peers, and the measurements that it reports to them. All tasks of the replica
+/// share one instance.
 #[derive(Debug)]
 pub struct Peers {
     pub(crate) own: RaftId,
@@ -45,34 +48,38 @@ pub struct Peers {
     pub(super) refusals: Problems<RaftId>,
     pub(crate) clock: Clock,
     pub(crate) promises: Mutex<Promises>,
-    /// A term, and the lease that its appends ask for. In other terms they ask for the whole TTL.
+    /// The term in which this leader grants shortened leases, and their length. In any other term, appends ask for the
+    /// whole TTL.
     pub(crate) short_lease: Mutex<Option<(u64, Duration)>>,
-    /// The time in which this replica reaches a quorum, for its status.
+    /// The round trip from this replica to a quorum; `None` if it reaches no quorum.
     pub(crate) quorum_round_trip: Mutex<Option<Duration>>,
-    /// How long the disk of this replica needs for a sync, for its status too.
+    /// How long the disk of this replica needs for a sync.
     pub(crate) sync_time: Mutex<Duration>,
-    /// How long the slowest disk that a quorum needs takes for a sync.
+    /// How long a quorum needs for a sync: the time of the slowest disk in the fastest quorum, and at least that of
+    /// this replica's disk.
     pub(crate) quorum_sync_time: Mutex<Duration>,
-    /// When this replica last took part in an election, or got a message from any leader. Unlike a peer's `heard_at`, a
-    /// pause of this process does not move it, or repeated pauses would prevent all elections.
+    /// When this replica last took part in an election, or got an append from any leader. [`Self::reset_silence`] does
+    /// not change this time, because repeated pauses of this process would otherwise prevent all elections.
     pub(crate) progress_at: Mutex<Option<Instant>>,
-    /// For its status too.
+    /// The leader that this replica no longer hears, if any. Each change is sent to the peers at once.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
     pub(crate) leader_silence_max: Duration,
-    /// For how long an acknowledgement tells Raft that the follower is there.
+    /// A heartbeat counts as answered if the follower's newest acknowledgement is younger than this.
     pub(crate) ack_age_max: Duration,
 }
 
 /// What a follower can tell about its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Liveness {
-    /// It has not connected since this process started. It may be down, or may have removed this replica.
+    /// The leader has not connected since this process started. The leader may be down, or may have removed this
+    /// replica.
     Unknown,
     Heard,
-    /// It hangs, has lost power, or is cut off. A fault of this replica's own network looks the same.
+    /// Nothing has arrived for too long, so the leader hangs, has lost power, or is cut off. A fault of this replica's
+    /// own network looks the same.
     Silent,
-    /// It has closed its links, and its machine says that nothing listens on its port.
+    /// The leader has closed its links, and its machine says that nothing listens on its port.
     Exited,
 }
 
@@ -117,7 +124,7 @@ impl Peers {
         self.refusals.get(&id)
     }
 
-    /// For how long a lease of `term` may rest on an append that is sent now.
+    /// The length of lease that an append of `term` asks the follower to back, counted from when the append is sent.
     pub(crate) fn lease(&self, term: u64) -> Duration {
         match *self.short_lease.lock() {
             Some((known, lease)) if known == term => lease,
@@ -148,7 +155,8 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
-    /// Called after this process was suspended, because it has not read the messages that arrived meanwhile.
+    /// Counts every leader that was heard before as heard just now. Called after this process was suspended: it has not
+    /// read the messages that arrived meanwhile, so the silence says nothing about the leader.
     pub fn reset_silence(&self) {
         for peer in self.peers.lock().values() {
             if let Some(heard_at) = &mut peer.state().heard_at {
@@ -162,16 +170,17 @@ impl Peers {
 #[derive(Debug, Clone)]
 pub(super) struct DialFailure {
     pub(super) error: CallError,
-    /// For operators.
+    /// The failure as a sentence for operators, with the peer's number and address.
     pub(super) text: String,
 }
 
 /// The result of the last dial; `None` before the first one.
 pub(super) type Dialed = Option<Result<LinkSender<ToPeer>, DialFailure>>;
 
+/// One other replica: the links that this replica has dialed to it, and what is known about it.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
-    /// By their kind.
+    /// The result of the last dial of each link, indexed by [`LinkKind`].
     dialed: [watch::Sender<Dialed>; 2],
     state: Mutex<PeerState>,
 }
@@ -180,49 +189,52 @@ pub(crate) struct Peer {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Acknowledged {
     pub(super) term: u64,
-    /// The peer accepted this leader at some time after this one.
+    /// When the message was sent. The peer still accepted this leader at some later moment.
     pub(crate) sent: Instant,
     pub(crate) received: Instant,
-    /// Until when a lease may rest on it (R1).
+    /// Until when the leader may count on this peer for a lease (lease rule R1: a quorum backs every grant).
     pub(crate) lease_end: Instant,
-    /// For how long after `received` the leases of earlier leaders can rest on the peer (R4).
+    /// For how long after `received` leases may last that earlier leaders granted with this peer's backing. A new
+    /// leader must wait for those leases to end (lease rule R4).
     pub(crate) earlier_leases: Duration,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerState {
-    /// Its last status and when that arrived, also after the link has closed.
+    /// The peer's last status, and when it arrived. It is kept after the link has closed.
     pub(crate) status: Option<(PeerStatus, Instant)>,
-    /// The newest links that it has dialed, by their kind.
+    /// The newest links that the peer has dialed to this replica, indexed by [`LinkKind`].
     pub(super) accepted: [Option<LinkSender<PeerStatus>>; 2],
-    /// When its last append arrived; before that, its first link.
+    /// When the peer's last append arrived. Before its first append, this is when it opened its first link.
     pub(super) heard_at: Option<Instant>,
 
     // The rest is what a leader knows about a follower, beyond what Raft knows.
     acknowledged: Option<Acknowledged>,
-    /// The vote with which it last rejected a message.
+    /// The later vote that the follower named when it last rejected an append.
     pub(super) higher_vote: Option<Vote>,
-    /// A term, and the index up to which its log equalled this replica's when it voted for it in that term.
+    /// The term in which the follower voted for this replica, and the index up to which their logs were equal at that
+    /// moment.
     pub(super) common_log: Option<(u64, u64)>,
-    /// Snapshots that are being sent to it.
+    /// The number of snapshots that are being sent to the follower.
     pub(super) snapshots: usize,
-    /// When it last installed one.
+    /// When the follower last installed a snapshot from this replica.
     pub(super) installed_at: Option<Instant>,
 }
 
 impl PeerState {
-    /// When this replica last heard from it as a leader.
+    /// When the peer last acted as a leader towards this replica, with an append or with a part of one.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
         // On a narrow link, one append can take minutes, and it crowds out the heartbeats.
         let receiving_at = self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
         self.heard_at.max(receiving_at)
     }
 
-    /// Whether it receives a snapshot, or has just installed one and will need the entries after it.
+    /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.
     pub(crate) fn is_restoring(&self) -> bool {
         self.snapshots > 0 || self.installed_at.is_some_and(|at| at.elapsed() < AFTER_SNAPSHOT)
     }
 
+    /// The newest message of `term` that the follower has acknowledged.
     pub(crate) fn acknowledged(&self, term: u64) -> Option<Acknowledged> {
         self.acknowledged.filter(|ack| ack.term == term)
     }
@@ -249,7 +261,8 @@ impl Peer {
         self.dialed(kind).borrow().as_ref()?.as_ref().ok().filter(|link| link.is_open()).cloned()
     }
 
-    /// Its status, unless that may be out of date.
+    /// The peer's last status; `None` if the control link is closed or silent, because the status may then be out of
+    /// date.
     pub(crate) fn status(&self) -> Option<PeerStatus> {
         self.link(LinkKind::Control).filter(|link| !link.is_silent())?;
         self.state().status.as_ref().map(|(status, _)| status.clone())

@@ -1,42 +1,48 @@
-//! Until when leases can rest on what this replica has acknowledged (rule R4 in `docs/internals/leases.md`). Without I/O.
+//! Remembers for how long this replica backs the leases of each leader. This module does no I/O.
 //!
-//! A leader grants a lease only as far as a quorum has promised (R1), and any two quorums overlap. So a new leader that
-//! asks a quorum learns when the leases of all earlier leaders end. It need not wait for a whole TTL after its election,
-//! and so the time that it took to notice the failure is not spent a second time. `tests/model` checks this.
+//! When a follower acknowledges an append, it *promises* to back the leader's leases for the time that the append
+//! names. A leader grants a lease only as far as a quorum has promised (rule R1 in `docs/internals/leases.md`).
+//!
+//! A new leader must wait until the leases of all earlier leaders have ended (rule R4). Any two quorums overlap, so it
+//! learns that time by asking a quorum for its promises. This is usually sooner than a whole TTL after the election,
+//! because the old leases were already running out while the failure was detected. `tests/model` checks these rules.
 
 use std::time::Duration;
 
 use bazaar_protocol::{MonotonicTime, config::LeaseConfig};
 
-/// All times include the margin for clock drift.
+/// The times until which this replica has promised to back the leases of leaders. All of them include the margin for
+/// clock drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Promises {
     config: LeaseConfig,
     /// The highest term seen.
     term: u64,
-    /// When the promises to its leader end.
+    /// When the promises to the leader of `term` end.
     current_end: MonotonicTime,
-    /// When those to all earlier leaders end.
+    /// When the promises to the leaders of all earlier terms end.
     earlier_end: MonotonicTime,
 }
 
 impl Promises {
-    /// The process before this one may have promised a whole TTL to any leader, until `started`.
+    /// Creates the record of a process that started at `started`. Promises are not stored on disk, so it assumes the
+    /// worst: that the previous process promised a whole TTL just before that moment.
     pub fn new(config: LeaseConfig, started: MonotonicTime) -> Self {
         let earlier_end = started.plus(config.granted(config.ttl()));
         Self { config, term: 0, current_end: MonotonicTime::ZERO, earlier_end }
     }
 
-    /// Records that a lease of `term` may rest on this replica for `lease` from now. A follower calls this before Raft
-    /// sees the append, so that no acknowledgement is ever unrecorded.
+    /// Promises the leader of `term` to back its leases for the time `lease` from now. A follower calls this before
+    /// Raft sees the append, so that no acknowledgement is ever unrecorded.
     pub fn give(&mut self, term: u64, lease: Duration, now: MonotonicTime) {
         self.enter(term);
         let end = if term == self.term { &mut self.current_end } else { &mut self.earlier_end };
         *end = now.plus(self.config.granted(lease)).max(*end);
     }
 
-    /// The same for the leader, which counts itself for its quorum. Returns false if it must not grant the lease, because
-    /// a successor may have been told already when its leases end.
+    /// Like [`Self::give`], for a leader that counts itself as part of its quorum. Returns false if this replica has
+    /// seen a later term. It must not grant the lease then, because it may already have told its successor when its
+    /// leases end.
     #[must_use]
     pub fn give_own(&mut self, term: u64, lease: Duration, now: MonotonicTime) -> bool {
         let is_newest = term >= self.term;
@@ -46,8 +52,8 @@ impl Promises {
         is_newest
     }
 
-    /// For how long leases from before `term` can still rest on this replica. This is final only once its Raft has
-    /// accepted `term`, and so rejects earlier leaders.
+    /// For how much longer this replica's promises to the leaders before `term` last. The result is final only once
+    /// Raft has accepted `term` on this replica, and so rejects earlier leaders.
     pub fn remaining_before(&mut self, term: u64, now: MonotonicTime) -> Duration {
         self.enter(term);
         self.earlier_end.since(now)
@@ -61,7 +67,8 @@ impl Promises {
         }
     }
 
-    /// Removes what has no effect after `now`. Then equivalent states are equal, and the model checker visits them once.
+    /// Removes what has no effect after `now`. Then equivalent states are equal, and the model checker visits them
+    /// once.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         for end in [&mut self.current_end, &mut self.earlier_end] {
             if *end <= now {

@@ -52,28 +52,29 @@ use crate::{
     state_machine::condition::Condition,
 };
 
-/// Each peer needs two.
+/// The most links that a replica accepts at a time. Each peer needs two.
 const LINKS_MAX: usize = 64;
 /// Most concurrent calls per link.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
-/// As often as the pings of the link.
+/// How often a replica sends its status over a control link. The link sends its pings just as often.
 const STATUS_EVERY: Duration = Duration::from_millis(200);
 
+/// What [`serve_peers`] needs from the rest of the replica.
 pub struct PeerServerConfig<P> {
-    /// This replica.
+    /// The Raft of this replica, which executes the calls.
     pub peer: P,
     pub peers: Arc<Peers>,
     pub condition: Arc<Condition>,
     /// Called when another replica offers to lead.
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
-    /// Called when the leader shows that the log has lost an entry. It must end the replica.
+    /// Called when the leader shows that this replica's log has lost an entry. The function must stop the replica.
     pub on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     /// The folder for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
     pub on_event: OnEvent,
 }
 
-/// Shared by all links.
+/// The state that all accepted links share.
 struct Server<P> {
     peer: P,
     peers: Arc<Peers>,
@@ -131,7 +132,8 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
     if hello.from != Identity::Replica(from.replica) {
         return Err(ApiFailure::new(ErrorKind::Forbidden, format!("{} is not replica {from}", hello.from)));
     }
-    // A replica with a new disk has the address of the old one, but must not vote or acknowledge in its name (ADR 0008).
+    // A replica with a new disk has the address of the old one, but must not vote or acknowledge in its name (ADR
+    // 0008).
     if to != *own {
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("wrong replica: this is {own}, not {to}")));
     }
@@ -155,7 +157,8 @@ fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: PeerReply<T>, resu
 }
 
 impl<P: RaftPeer> Server<P> {
-    /// Calls start in the order in which they arrive, and run concurrently. The steps of a snapshot run one at a time.
+    /// Serves one link until it closes. Calls start in the order in which they arrive, and run concurrently. The steps
+    /// of a snapshot run one at a time.
     async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, kind: LinkKind) {
         let sender = link.sender();
         let mut calls = FuturesOrdered::new();
@@ -259,8 +262,9 @@ impl<P: RaftPeer> Server<P> {
         Ok(Appended { response, earlier_leases })
     }
 
-    /// The leader may have counted this replica for a commit. Without the entry, it could elect a leader that lacks it
-    /// too, which breaks Leader Completeness (Raft paper, section 5.4.3). So it stops voting and is repaired (ADR 0014).
+    /// Stops this replica for a repair, because it has lost an entry that it had acknowledged (ADR 0014). The leader
+    /// may have counted that acknowledgement for a commit. If this replica kept its vote, it could elect a leader that
+    /// lacks the entry too, which breaks Leader Completeness (Raft paper, section 5.4.3).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
         (self.on_forgotten)(Fault::damaged(format!(
             "its log lacks entry {}, which it has acknowledged to replica {}: the data directory is an old copy, or the \
@@ -278,8 +282,9 @@ impl<P: RaftPeer> Server<P> {
         result.map_err(|error| anyhow!("{}: {error}", self.incoming.path().display()))
     }
 
-    /// A transfer is one offer, its chunks, and the end (InstallSnapshot in the Raft paper, section 7). Returns the snapshot
-    /// if more is to come. So any error drops it, which deletes its files.
+    /// Handles one step of a snapshot transfer: the offer, a chunk, or the end (InstallSnapshot in the Raft paper,
+    /// section 7). Returns the incomplete snapshot if more steps are to come. After an error the snapshot is dropped,
+    /// which deletes its files.
     async fn receive_snapshot(
         &self,
         step: ToPeer,
@@ -331,7 +336,7 @@ impl<P: RaftPeer> Server<P> {
         Ok(response)
     }
 
-    /// The peer retries, so each reason is logged once.
+    /// Logs why a snapshot was rejected. The peer retries, so the same reason is logged only once.
     fn log_refusal(&self, from: RaftId, error: &anyhow::Error) {
         let is_new = self.refusals.note(from, &error.to_string());
         if is_new {

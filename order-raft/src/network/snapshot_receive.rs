@@ -22,7 +22,7 @@ use crate::{
 
 const PREFIX: &str = "incoming-";
 
-/// The parent of the temporary folders.
+/// The folder in which each incoming snapshot gets a temporary folder of its own.
 #[derive(Debug, Clone)]
 pub struct IncomingRoot {
     path: PathBuf,
@@ -58,7 +58,7 @@ impl IncomingRoot {
     }
 }
 
-/// Deleted when dropped.
+/// The temporary folder of one snapshot. Dropping this value deletes the folder.
 #[derive(Debug)]
 struct IncomingFolder {
     path: PathBuf,
@@ -82,7 +82,7 @@ pub struct IncomingSnapshot {
     offer: SnapshotOffer,
     /// The index in `offer.files` of the file that the next chunk belongs to.
     position: usize,
-    /// That file, with the number of its missing bytes.
+    /// The file that is being written, and the number of bytes that it still lacks.
     open: Option<(File, u64)>,
 }
 
@@ -175,8 +175,8 @@ impl ReceivedSnapshot {
         (leader.term, EventDetails::SnapshotInstalled { from: leader.voted_for.replica, index, bytes })
     }
 
-    /// Runs in its own task, because the folder must exist until the state machine is done with it, even if the sender
-    /// disconnects.
+    /// Hands the snapshot to Raft. The installation runs in its own task, because the folder must exist until the state
+    /// machine is done with it, even if the sender disconnects.
     pub(super) async fn install<P: RaftPeer>(self, peer: P) -> anyhow::Result<SnapshotResponse<TypeConfig>> {
         let task = tokio::spawn(async move {
             let received = SnapshotDir { path: self.folder.path.clone() };

@@ -27,7 +27,8 @@ pub(super) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_IN_FLIGHT_MAX: usize = 64;
 
-/// Closes the link unless the transfer has succeeded. The receiver then deletes the incomplete snapshot.
+/// A guard that closes the link when it is dropped, unless the transfer has succeeded. The receiver then deletes the
+/// incomplete snapshot.
 struct Transfer<'a>(Option<&'a LinkSender<ToPeer>>);
 
 impl Drop for Transfer<'_> {
@@ -38,7 +39,7 @@ impl Drop for Transfer<'_> {
     }
 }
 
-/// Sends a snapshot and waits until it is installed. That may take any time.
+/// Sends a snapshot, and waits until the peer has installed it. There is no time limit.
 pub(super) async fn send(
     link: &LinkSender<ToPeer>,
     vote: Vote,

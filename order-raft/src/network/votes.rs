@@ -1,6 +1,7 @@
 //! Turns this replica's answers to candidates into events.
 //!
-//! openraft answers a candidate with yes or no, its own vote and the end of its log. The reason for a no follows from those.
+//! openraft answers a candidate with yes or no, its own vote and the end of its log. The reason for a no follows from
+//! those.
 
 use std::{
     collections::HashMap,
@@ -16,10 +17,12 @@ use openraft::raft::{VoteRequest, VoteResponse};
 
 use crate::raft::{log_store::view::position, types::TypeConfig};
 
-/// An answer is news again if it was not given for this long. A candidate asks every few seconds.
+/// An answer to a candidate becomes an event only if the same answer was not given within this time. A candidate asks
+/// every few seconds.
 const REPETITION_WITHIN: Duration = Duration::from_secs(60);
 
-/// What makes two answers the same. The numbers in a refusal do not count, because the log grows all the time.
+/// The parts of an answer that decide whether it repeats an earlier one. The numbers in a refusal are left out, because
+/// the log grows all the time.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Answer {
     candidate: ReplicaId,
@@ -28,8 +31,8 @@ struct Answer {
     refusal: Option<Discriminant<Refusal>>,
 }
 
-/// When each recent answer was last given. A replica that reaches only some of the others asks for the same pre-vote for as
-/// long as that lasts, and its refusals must not push all other events out of the list.
+/// When each recent answer was last given. A replica that reaches only some of the others asks for the same pre-vote
+/// for as long as that lasts, and its refusals must not push all other events out of the list.
 #[derive(Debug, Default)]
 pub(super) struct RecentAnswers(HashMap<Answer, Instant>);
 
@@ -57,7 +60,8 @@ impl RecentAnswers {
     }
 }
 
-/// `None` if the vote was granted. If several reasons hold, this is the one that lasts longest.
+/// Why this replica refused a vote; `None` if it granted the vote. If several reasons hold, returns the one that lasts
+/// longest.
 fn refusal(request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) -> Option<Refusal> {
     let asked = request.vote.leader_id;
     let own = response.vote.leader_id;

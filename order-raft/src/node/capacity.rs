@@ -1,4 +1,4 @@
-//! What runs out: disks, and the numbers of stocks and holds.
+//! Watches the resources that can run out: disk space, and the numbers of stocks and holds.
 //!
 //! All replicas store the same data, so their disks fill together. While no quorum has room, the leader refuses new
 //! writes, as etcd does under its alarm NOSPACE. The reserve on each disk pays for everything else.
@@ -21,10 +21,10 @@ use tokio::task::spawn_blocking;
 use super::Node;
 use crate::{membership::is_quorum, raft::types::RaftId, state_machine::condition::STALL_MAX};
 
-/// At 100,000 orders a second, a disk loses about 7 MB in this time.
+/// How often the free disk space is measured. At 100,000 orders a second, a disk loses about 7 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(300);
 
-/// Never ends.
+/// Records the room on this replica's disk, and warns when the stocks or the holds near their limit. Never returns.
 pub(super) async fn watch(node: &Node) {
     let mut disk = Disk::new(&node.data);
     let mut ticks = ticks(CHECK_EVERY);
@@ -52,17 +52,21 @@ pub(super) async fn watch(node: &Node) {
 }
 
 impl Node {
-    /// Whether this replica, as the leader, must refuse new writes. With a quorum that has room, it goes on, and
-    /// `maintenance` moves the leadership there.
+    /// Whether this replica, as the leader, must refuse new writes because disks are full. A leader that is using its
+    /// reserve goes on as long as a quorum has room, and [`super::leader_duties`] moves the leadership to a replica
+    /// with room.
     pub(super) fn lacks_space(&self) -> bool {
         self.is_quorum_down_to(Room::Reserve)
     }
 
-    /// Whether not even the end of a hold could commit. Its proposal would wait, and keep retries waiting.
+    /// Whether the disks are so full that not even the end of a hold could commit. The leader must then propose
+    /// nothing, because the entry would wait for room, and so would the retries behind it.
     pub(super) fn is_exhausted(&self) -> bool {
         self.is_quorum_down_to(Room::Exhausted)
     }
 
+    /// Whether full disks prevent a quorum, where a disk counts as full from the level `low` on. Always true if the
+    /// disk of this replica is exhausted.
     fn is_quorum_down_to(&self, low: Room) -> bool {
         let own = *self.condition.room.lock();
         if own == Room::Exhausted {
@@ -88,7 +92,8 @@ impl Node {
         !is_quorum(&members, &with_room)
     }
 
-    /// Answers retries from the state, and puts only the ends of holds into the log: their customers may have paid.
+    /// Handles operations while the disks are full. A repeated operation gets its stored outcome. An operation that
+    /// ends a hold still goes into the log, because its customer may have paid. All others get [`Decision::NoSpace`].
     pub(super) async fn submit_without_space(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let retry = || ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
         let state = Arc::clone(&self.state);
@@ -96,7 +101,7 @@ impl Node {
         let Ok(Ok(((known, log_index), operations))) = read else {
             return Err(retry().with_outcome(CommitStatus::NotApplied));
         };
-        // A stored outcome is final, so it needs no quorum. But caches must not show the stock from before it (R5).
+        // A stored outcome is final, so it needs no quorum. But caches must not show the stock from before it.
         self.gate.pass(log_index).await.map_err(|_| retry().with_outcome(CommitStatus::NotApplied))?;
         let ends = operations.into_iter().zip(&known).filter(|(_, known)| known.is_none());
         let ends: Vec<Operation> = ends.map(|(operation, _)| operation).collect();

@@ -45,6 +45,7 @@ pub(super) async fn watch(node: &Node) {
     }
 }
 
+/// Compares this replica with each other voter once, and stops it if it contradicts a majority or has been replaced.
 async fn compare_with_voters(node: &Node) {
     let voters: BTreeSet<RaftId> = node.membership().voter_ids().collect();
     node.comparisons.lock().retain(|id, _| voters.contains(id));
@@ -78,6 +79,7 @@ async fn compare_with_voters(node: &Node) {
     }
 }
 
+/// Compares this replica's state with a summary from the voter `id`, and records the result.
 async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> {
     // Under load, the leader's newest summary is always ahead of a follower. So keep one until it can be compared.
     let other = node.comparisons.lock().entry(id).or_default().uncompared.take().unwrap_or(newest);
@@ -103,8 +105,9 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
     Ok(())
 }
 
-/// Whether a newer membership has another incarnation in the place of the member `id`. Both memberships must be
-/// committed, because a new leader can undo others.
+/// Whether the member `id` has been replaced by another incarnation of the same replica. `own` is the membership that
+/// `id` has applied, and `committed` is that of a peer. Both must be committed, because a new leader can undo other
+/// memberships.
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership, ports: &ConfiguredPorts) -> bool {
     // A new learner replays memberships from before it was added.
     let Some(addresses) = own.membership().get_node(&id) else { return false };

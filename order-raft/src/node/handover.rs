@@ -17,12 +17,12 @@ use crate::{
 
 /// A follower that lacks more log entries than this cannot take over.
 const LAG_ENTRIES_MAX: u64 = 1_000;
-/// How long the successor may take to receive the rest of the log. All these times grow with the round trip, and
-/// with the time that its disk needs for a sync.
+/// How long the successor may take to receive the rest of the log. This timeout and the two below are extended by the
+/// time for the network and for the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the successor may take to lead.
+/// How long the successor may take to win its election and commit its first entry.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The successor of the leadership transfer in progress. The leader accepts no trades or reads meanwhile.
@@ -34,7 +34,7 @@ impl Handover {
         *self.0.lock()
     }
 
-    /// Returns `None` if another transfer is in progress.
+    /// Marks a transfer to the replica `to` as in progress. Returns `None` if another transfer is in progress.
     fn begin(&self, to: ReplicaId) -> Option<HandoverGuard<'_>> {
         let mut successor = self.0.lock();
         if successor.is_some() {
@@ -78,14 +78,15 @@ impl Node {
         self.hand_over_to(to, why).await
     }
 
-    /// Whether a follower works, and can read all its data.
+    /// Whether a follower could take over: it answers, stores entries, has room on its disk, and can read all its data.
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         self.why_not_working(report, id).is_none()
             && !self.peers.get(id).status().is_some_and(|status| status.is_damaged)
     }
 
-    /// Offers the leader to take over, because a frontend reaches this replica but not the leader. The leader accepts
-    /// if no frontend reaches it. Does nothing unless this replica is a voter that hears its leader.
+    /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
+    /// leader. The leader accepts if no frontend reaches it. Does nothing unless this replica is a voter that hears its
+    /// leader.
     pub fn offer_to_lead(&self) {
         let report = self.raft_metrics();
         let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
@@ -114,14 +115,15 @@ impl Node {
         result
     }
 
-    /// Gives up the leadership at once. If `to` lacks entries or misses the message, the others hold an election.
+    /// Asks the voter `to` to take over at once, without the checks of [`Self::hand_over_to`]. If that voter lacks
+    /// entries or misses the message, the replicas hold an ordinary election.
     pub(super) async fn resign_for(&self, to: RaftId, why: &str) {
         self.events.note(self.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // This fails only when Raft has stopped.
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
-    /// The steps of section 3.10 of the Raft dissertation.
+    /// Carries out a leadership transfer, in the steps of section 3.10 of the Raft dissertation.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
         let report = self.raft_metrics();

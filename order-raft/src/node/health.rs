@@ -76,7 +76,8 @@ impl Node {
         }
     }
 
-    /// Why this replica has no leader, as far as it knows.
+    /// Explains to an operator why this replica has no leader: either a quorum is unreachable, or an election may be
+    /// running.
     pub fn why_no_leader(&self) -> String {
         let report = self.raft_metrics();
         let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
@@ -94,7 +95,9 @@ impl Node {
         self.condition.damage().is_some()
     }
 
-    /// Why replicas, including this one, cannot be relied on right now.
+    /// Lists the faults that this replica sees in itself and in the other voters, such as a full disk or a broken link.
+    /// Raft does not use the links between followers until the leader fails, so their faults would otherwise stay
+    /// hidden.
     fn problems(&self) -> Vec<ReplicaProblem> {
         let own = self.id();
         let mut problems = Vec::new();

@@ -1,5 +1,5 @@
-//! Periodic work: every replica limits the size of its log. The leader watches its followers, completes the membership
-//! changes of earlier leaders, and hands over to a replica that should lead instead.
+//! What a leader checks ten times a second: whether followers have fallen silent or caught up, whether an earlier
+//! leader has left a membership change unfinished, and whether another replica should lead instead.
 
 use std::{
     sync::Arc,
@@ -25,14 +25,16 @@ use crate::{
 };
 
 const TICK_EVERY: Duration = Duration::from_millis(100);
-/// A preferred replica that lacks more log entries than this is not healthy.
+/// The leader does not choose a follower as its successor if that follower lacks more log entries than this.
 const PREFERRED_LAG_ENTRIES_MAX: u64 = 100;
-/// The log size is checked every so many ticks. This leaves time to delete the files of purged entries.
+/// The size of the log is checked once in this many ticks. The pause leaves time to delete the files of purged entries.
 const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
-/// A replica without a leader for so many ticks reports the reason. An election takes less time.
+/// A replica that has heard no leader for this many ticks records the reason as an event. A normal election takes less
+/// time.
 const LEADERLESS_TICKS: u64 = 20;
 
-/// Runs the periodic work until `shutdown`.
+/// Runs the checks until `shutdown`. The loop runs on every replica, because it also purges the log and reports a
+/// missing leader.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     // Cancel the work in progress too: without a quorum, a membership change could wait forever.
     shutdown.run_until_cancelled(run_ticks(&node)).await;
@@ -79,7 +81,8 @@ async fn run_ticks(node: &Node) -> ! {
     unreachable!("2^64 ticks take longer than any process runs")
 }
 
-/// A damaged leader cannot answer some reads, nor send a snapshot. A full one would soon stop the writes of all.
+/// If this leader has damaged data or a full disk, hands over to a healthy voter. A damaged leader cannot answer some
+/// reads or send a snapshot, and a full one would soon stop all writes.
 async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
     if !node.is_damaged() && !node.condition.is_full() {
         return;
@@ -91,6 +94,8 @@ async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
     }
 }
 
+/// If the configuration prefers the highest id, hands over to a voter with a higher id once it has been healthy for a
+/// while.
 async fn hand_over_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
     if !node.config.raft.leader_preference.is_highest() {
         return;
@@ -137,6 +142,8 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
     }
 }
 
+/// Updates the leader's view of its followers, and records an event for each one that was lost, is back, or has caught
+/// up.
 fn update_followers(node: &Node, report: &RaftMetrics) {
     let replication = report.replication.iter().flatten();
     let matched = replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index)));

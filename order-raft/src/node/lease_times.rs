@@ -13,7 +13,9 @@ use crate::{membership::quorum_value, raft::types::StoredMembership};
 /// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
 const NEARBY_TTL_PERCENT: u32 = 70;
 
-/// Tells the gate when the leases of earlier leaders end, once a quorum has reported that (R4).
+/// A new leader must wait until the leases of earlier leaders have ended (lease rule R4). Each follower reports when
+/// the leases that it has backed end. Once a quorum has done so, this function passes that time to the gate, which
+/// otherwise waits for a whole TTL.
 pub(super) fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
     // A quorum of members that this leader has chosen need not overlap the quorums of its predecessors.
     if members.log_id().is_some_and(|id| id.leader_id.term >= term) {
@@ -33,15 +35,16 @@ pub(super) fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
     }
 }
 
-/// A shorter lease lets trades continue sooner after its holder or its leader has failed. It loses one round trip to the
-/// quorum, and about one on its way to the holder.
+/// Chooses the length of the leases that this leader grants in `term`. A shorter lease lets trades continue sooner
+/// after the catalog or the leader has failed. But about two round trips of each lease are used up before the catalog
+/// has it, one to the quorum and one to the catalog, so these are added.
 pub(super) fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration>) {
     let leases = node.config.leases;
     let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
     *node.peers.short_lease.lock() = match round_trip {
         Some(time) if node.gate.has_outlasted_predecessors(term) => Some((term, leases.ttl().min(nearby + time * 2))),
-        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members that
-        // this leader adds know of them, and can tell its successor.
+        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members
+        // that this leader adds know of them, and can tell its successor.
         _ => None,
     };
 }

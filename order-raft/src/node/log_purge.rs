@@ -1,9 +1,9 @@
 //! Decides when a replica deletes old entries from its log.
 //!
 //! An entry can be *purged* once a snapshot covers it. But a follower that still lacks the entry then needs the whole
-//! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to need.
-//! [`limit_log_size`] protects the disk, and purges whatever the followers need. The loop in [`super::leader_duties`]
-//! calls both, on every replica.
+//! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to
+//! need. [`limit_log_size`] protects the disk, and purges whatever the followers need. The loop in
+//! [`super::leader_duties`] calls both, on every replica.
 
 use super::Node;
 use crate::{
@@ -43,8 +43,8 @@ enum LogAction {
     PurgeThrough(u64),
 }
 
-/// Log entries differ in size by a factor of thousands, so a limit on their number alone could fill the disk. A log
-/// with too many bytes loses its older half as soon as a snapshot covers it.
+/// Decides what to do with a log that takes `bytes` and has the entries `first` to `last`. `snapshot` is the last index
+/// that a snapshot covers. A log over its limit loses its older half as soon as a snapshot covers that half.
 fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: Option<u64>) -> LogAction {
     let middle = first + (last - first) / 2;
     if bytes <= bytes_max {
@@ -58,6 +58,8 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
     }
 }
 
+/// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a limit on their
+/// number alone could fill the disk.
 pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
     let bytes = match node.log.file_bytes() {
         Ok(bytes) => bytes,

@@ -64,7 +64,7 @@ impl Node {
         Members { leader: self.present_leader(&self.status()), members: members.collect() }
     }
 
-    /// Where a member listens.
+    /// The addresses of a member's listeners; `None` if it is not a member.
     pub(super) fn addresses<'a>(&'a self, report: &'a RaftMetrics, member: RaftId) -> Option<&'a Member> {
         Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
     }
@@ -90,7 +90,8 @@ impl Node {
         if report.state.is_leader() && is_behind { self.peers.refusal(member) } else { None }
     }
 
-    /// Reports a member that has lacked a log entry for too long or does not answer heartbeats, if this replica leads.
+    /// Describes the problem if a member has lacked a log entry for longer than [`STALL_MAX`], or does not answer
+    /// heartbeats. Only the leader knows this, so other replicas return `None`.
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
@@ -104,8 +105,9 @@ impl Node {
         }
     }
 
-    /// Why the leader cannot count on a member; `None` if it *works*: it answers, stores what it is sent, and has room for
-    /// more. Every step that gives a voter up or makes one the leader asks this.
+    /// Why the leader cannot count on a member; `None` if the member *works*, which means that it answers, stores the
+    /// entries that it is sent, and has room for more. The leader asks this before it gives up a voter or chooses a
+    /// successor.
     pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let is_own = member == self.raft_id;
         if !is_own && !self.answered_recently(report, member) {
@@ -122,8 +124,8 @@ impl Node {
         self.why_stalled(report, member)
     }
 
-    /// Why an entry of this leader would not be committed now. A quorum that answers heartbeats is not enough: it must
-    /// also store entries.
+    /// Why a new entry of this leader would not be committed now; `None` if it would. A quorum that answers heartbeats
+    /// is not enough, because the quorum must also store entries.
     pub(crate) fn why_no_commit(&self) -> Option<String> {
         let report = self.raft_metrics();
         let mut working = BTreeSet::new();
@@ -138,7 +140,9 @@ impl Node {
         if commits { None } else { Some(format!("no quorum stores new trades: {}", reasons.join(", "))) }
     }
 
-    /// The leader's part in the repair of another replica, see `startup/repair.rs`.
+    /// Handles the request of a damaged voter that wants to rejoin with empty files (see `startup/repair.rs`). The
+    /// leader first only confirms that it could take the replica back. Once the new incarnation runs, the leader gives
+    /// it the vote of the old one.
     ///
     /// # Errors
     /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
@@ -164,7 +168,8 @@ impl Node {
         Ok(RejoinReply { cluster_id: self.cluster_id.clone() })
     }
 
-    /// The last step of a repair: asks the leader for the place of this replica's earlier incarnation, until it has it.
+    /// The last step of a repair: asks the leader again and again to make this replica a voter in place of its earlier
+    /// incarnation. Returns when this replica has applied that change.
     pub(super) async fn rejoin(&self) {
         let obstacles = Problems::default();
         let mut has_asked = false;
@@ -243,7 +248,8 @@ impl Node {
         self.raft.add_learner(id, member, false).await.map(drop).map_err(|error| self.change_error(error))
     }
 
-    /// A member that the leader cannot reach would never get the log.
+    /// Checks that this leader can connect to the address `peers` of a new member, which would otherwise never get the
+    /// log.
     async fn check_reachable(&self, replica: ReplicaId, peers: &str) -> Result<(), ApiError> {
         let Err(why) = connect(peers).await else { return Ok(()) };
         Err(conflict(format!(

@@ -1,6 +1,53 @@
-//! The order node: owns Raft, proposes trades and confirms reads.
+//! One running replica: Raft, and the decisions around it that Raft leaves to us.
 //!
-//! Its submodules start it, change its members, and transfer its leadership. Only they know its fields.
+//! Raft agrees on a log. It does not say when a leader should turn a request away, when a response is safe to send, or
+//! what to do about a full disk. [`Node`] makes these decisions. It owns Raft, the log and the applied state, and the
+//! HTTP handlers reach Raft only through it. The submodules add methods to [`Node`], and only they see its private
+//! fields.
+//!
+//! # Requests
+//!
+//! - [`Node::submit`] puts operations into the log, and returns their outcomes.
+//! - [`Node::read`] answers queries from the applied state, after a quorum has confirmed the leader (`read_index.rs`).
+//! - `members.rs` adds and removes replicas, `handover.rs` transfers the leadership, and `health.rs` describes the
+//!   replica.
+//!
+//! # Jobs that no request starts
+//!
+//! | file | job |
+//! |---|---|
+//! | `peer_links.rs` | Keeps the links to all members open, and measures round trips, disks and clocks. |
+//! | `lease_times.rs` | Uses these measurements to shorten leases, and a new leader's wait for old ones. |
+//! | `leader_duties.rs` | Watches the followers, and hands over if another replica should lead. |
+//! | `log_purge.rs` | Deletes log entries that a snapshot covers. |
+//! | `sweeper.rs` | Ends expired holds. |
+//! | `upgrade.rs` | Raises the cluster version after a rolling upgrade. |
+//! | `indexer.rs` | Indexes new orders for searches. |
+//! | `capacity.rs` | Watches the disk space. |
+//! | `divergence.rs` | Compares this replica's orders with those of the other voters. |
+//! | `scrub.rs`, `repair.rs` | Find damaged files, and choose a safe moment to repair them. |
+//!
+//! # Invariants
+//!
+//! - A replica accepts a request only if it leads, has applied an entry of its own term, and has heard from a quorum
+//!   recently. `Node::admit` checks this. An operation that it turns away has not reached the log.
+//! - A response leaves only when its log entry is *released*: no cache can return a quantity from before that entry.
+//!   The [`Gate`] knows how far the log is released.
+//! - A voter is removed only if a majority works without it.
+//! - The tasks share one thread with Raft. Slow work must move to a blocking thread, or heartbeats will be late.
+//!
+//! # Example: a read that reaches a deposed leader
+//!
+//! ```text
+//! 1. Replica 3 leads in term 5, and is cut off. Replicas 1 and 2 elect replica 2, which acknowledges order 101.
+//! 2. A read of order 101 reaches replica 3. If its last acknowledgement from a quorum is too old, `admit` rejects it.
+//! 3. Otherwise replica 3 sends a new heartbeat, and waits for a quorum to acknowledge it.
+//! 4. No follower does, so the read fails, and the frontend asks replica 2. Without step 3, replica 3 would have
+//!    answered that order 101 does not exist.
+//! ```
+//!
+//! Begin with `Node::admit`, [`Node::submit`] and [`Node::read`] in this file. Then read `start.rs`, which
+//! creates the node and starts all jobs.
 
 mod capacity;
 mod divergence;
@@ -71,16 +118,16 @@ use crate::{
     state_machine::{ReplicatedState, adapter::OrderRaft, condition::Condition},
 };
 
-/// Most time for a read to be confirmed and released.
+/// The longest time that a read waits to be confirmed by a quorum and released.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most single orders that one request reads on a runtime thread. Larger reads use a blocking thread.
+/// A request that may read more items than this runs on a blocking thread, so that it cannot hold up Raft.
 const INLINE_READS_MAX: usize = 64;
 
 /// The shared state of one replica.
 pub struct Node {
     raft_id: RaftId,
     cluster_id: String,
-    /// A repair created this incarnation.
+    /// Whether a repair created this incarnation, which must then ask the leader for the vote of the earlier one.
     rejoins: bool,
     config: Arc<ClusterConfig>,
     raft: OrderRaft,
@@ -96,12 +143,13 @@ pub struct Node {
     events: Arc<Events>,
     peers: Arc<Peers>,
     frontends: Arc<Frontends>,
-    /// What [`Node::report`] said last, without the parts that change all the time.
+    /// The latest result of [`Node::report`], without the age of the quorum's acknowledgement, which changes all the
+    /// time.
     reported: watch::Sender<Option<StatusReport>>,
     /// The warnings of the frontends and the catalog that are connected, by process.
     pub(crate) heard_warnings: Mutex<BTreeMap<String, Vec<String>>>,
     pub(crate) witnesses: Witnesses,
-    /// The queue of the proposer.
+    /// The requests that wait for the proposer to put them into a log entry.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
@@ -145,7 +193,7 @@ impl Node {
         &self.frontends.roster
     }
 
-    /// What frontends and the catalog are told.
+    /// The status that this replica sends to the frontends and the catalog. They find the leader by it.
     pub(crate) fn report(&self) -> StatusReport {
         let status = self.status();
         StatusReport {
@@ -211,7 +259,8 @@ impl Node {
         status::voters(&self.membership(), &self.peers.ports)
     }
 
-    /// When this replica, as the leader of `term`, sent the newest message that a quorum has acknowledged.
+    /// The last time at which a quorum is known to have accepted this replica as the leader of `term`. That is when the
+    /// newest message was sent that a quorum has acknowledged. `None` if no quorum has acknowledged any.
     fn quorum_ack(&self, term: u64, members: &StoredMembership) -> Option<Instant> {
         let sent = |id| {
             if id == self.raft_id {
@@ -223,7 +272,7 @@ impl Node {
         quorum_value(members, |id| sent(id).map(Reverse)).map(|Reverse(at)| at)
     }
 
-    /// A copy of Raft's metrics. Holding the borrow would block Raft.
+    /// Returns a copy of Raft's metrics. Raft cannot update its metrics while a caller borrows them.
     pub fn raft_metrics(&self) -> RaftMetrics {
         self.raft.metrics().borrow_watched().clone()
     }
@@ -252,8 +301,9 @@ impl Node {
         Ok(status)
     }
 
-    /// The catalog's cluster, if this one has taken its place by mistake and must not serve. Either this one was created
-    /// while the catalog was down, and has nothing. Or it is back from old directories after a restore.
+    /// Returns the id of the catalog's cluster if this cluster has taken its place by mistake, and so must not serve.
+    /// That happens in two ways: an empty cluster was created while the catalog was down, or replicas were started from
+    /// their old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
         let expected = self.witnesses.expected_by(Witness::Catalog).filter(|expected| *expected != self.cluster_id)?;
         let is_outranked = self.state.stock_count() == 0 || is_restored_after(&expected, &self.cluster_id);
@@ -264,13 +314,13 @@ impl Node {
     /// Submits operations to the log, and returns once they are committed, applied and released.
     ///
     /// # Errors
-    /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`, `upgrading`: nothing was proposed. `outcome_unknown`: retry
-    /// with the same keys.
+    /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`, `upgrading`: nothing was proposed. `outcome_unknown`:
+    /// retry with the same keys.
     pub async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         self.clock.settle().await?;
         self.admit()?;
-        // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so the
-        // check still holds when the entry is applied.
+        // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so
+        // the check still holds when the entry is applied.
         let version = self.state.cluster_version();
         if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
@@ -303,8 +353,9 @@ impl Node {
         query.decode_output(&self.read(&[query.clone().into()]).await?[0])
     }
 
-    /// Executes queries (R5): takes the commit index, confirms the leadership with a quorum round that starts after
-    /// the read arrived, and waits until everything in the responses is released.
+    /// Executes queries on the leader, so that they see every trade that was acknowledged before the call. It takes the
+    /// commit index, confirms the leadership with a quorum, and reads. It returns only when no cache can show a
+    /// quantity that is older than the results (lease rule R5).
     ///
     /// # Errors
     /// As [`Self::submit`], without an outcome; `internal` if the store fails.
@@ -332,8 +383,9 @@ impl Node {
         }
     }
 
-    /// Reads the applied state. Entries after the read index must be released too; otherwise a client could see an
-    /// order before the stock's new quantity.
+    /// Reads the applied state, and waits until every entry that the results show is released. The state may have
+    /// advanced beyond the read index. Without the wait, a client could see an order and then the stock's quantity from
+    /// before it.
     async fn read_released(
         &self,
         reads: &[Query],
@@ -374,8 +426,10 @@ impl Node {
         let _ = applied.wait_for(|id| crate::state_machine::index_of(*id) >= index).await;
     }
 
-    /// Grants the catalog a lease (R1, R2) if this replica leads and heard from a quorum recently. It ends at most one
-    /// TTL after `acknowledged_until` (R10).
+    /// Grants the catalog a lease if this replica leads and has heard from a quorum recently. The lease lasts only as
+    /// long as a quorum backs it (lease rule R1), and the catalog may use it only once it shows everything that is
+    /// committed now (R2). It also ends at most one TTL after `acknowledged_until`, the time up to which the catalog
+    /// has acknowledged all changes, so a slow catalog cannot delay trades for long (R10).
     fn grant(&self, acknowledged_until: MonotonicTime) -> Option<LeaseGrant> {
         let ReplicaStatus { term, committed, .. } = self.admit().ok()?;
         let clock = self.peers.clock;
@@ -388,7 +442,8 @@ impl Node {
         };
         let Reverse(backed_until) = quorum_value(&self.membership(), |id| backs_until(id).map(Reverse))?;
         let end = backed_until.min(acknowledged_until.plus(self.config.leases.ttl()));
-        // This replica is part of that quorum, and may be the only one of it that the next leader asks (R4).
+        // The next leader asks a quorum when the old leases end. This replica may be the only one in both quorums, so
+        // it must record its own promise too.
         let is_newest_leader = self.peers.promises.lock().give_own(term, end.since(now), now);
         if !is_newest_leader {
             return None;
@@ -396,7 +451,8 @@ impl Node {
         self.gate.grant(term, end, committed.map_or(0, |id| id.index))
     }
 
-    /// The leader to show to people. Raft names a dead leader until the next term, which never begins without a quorum.
+    /// The leader to show to people; `None` if this replica no longer hears it. Raft itself names a dead leader until
+    /// the next term begins, which never happens without a quorum.
     pub(crate) fn present_leader(&self, status: &ReplicaStatus) -> Option<ReplicaId> {
         if status.role == Role::Leader || self.hears_leader() { status.leader } else { None }
     }

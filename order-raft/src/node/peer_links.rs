@@ -26,10 +26,12 @@ use crate::{
     raft::types::{RaftId, StoredMembership},
 };
 
-/// The longest time between two rounds.
+/// The loop runs whenever a link or a peer's status changes, and at least this often.
 const ROUND_EVERY: Duration = Duration::from_millis(100);
+/// A clock that differs from those of the other replicas by at least this many seconds causes a warning.
 const CLOCK_WARNING_SECONDS: u64 = 5;
 
+/// Dials all members and evaluates their statuses, until `shutdown`.
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
     let mut _connections = Vec::new();
     let mut ticks = ticks(ROUND_EVERY);
@@ -73,8 +75,8 @@ fn reaches_quorum(node: &Node, members: &StoredMembership) -> bool {
     is_quorum(members, &members.voter_ids().filter(is_reached).collect())
 }
 
-/// Warns if the clock of this machine is wrong. Followers do this too, so that they know the time as soon as they
-/// are elected.
+/// Passes the clock readings of the voters to the cluster's clock, and warns if the clock of this machine is wrong.
+/// Followers do this too, so that they know the time as soon as they are elected.
 fn compare_clocks(node: &Node, members: &StoredMembership) {
     node.clock.retain(|replica| members.voter_ids().any(|voter| voter.replica == replica));
     for voter in members.voter_ids() {
@@ -93,7 +95,7 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
 }
 
 impl Node {
-    /// The newest members in the log, committed or not.
+    /// The newest membership in the log, whether it is committed or not.
     pub(super) fn membership(&self) -> Arc<StoredMembership> {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
     }

@@ -1,4 +1,6 @@
-//! Lets any replica wait until it has applied everything that was acknowledged (Raft dissertation, section 6.4).
+//! Raft's ReadIndex: how a read can see every acknowledged trade without an entry in the log (Raft dissertation,
+//! section 6.4). The leader notes its commit index, and confirms with a quorum that it still leads. A replica that has
+//! applied that index may then read its own state.
 
 use std::{
     sync::Arc,
@@ -23,8 +25,8 @@ pub(crate) struct ReadIndex {
 }
 
 impl Node {
-    /// Returns the commit index, after a quorum has acknowledged a message of `term` that was sent after the call. Returns
-    /// `None` if that takes too long or the term is over. This replica must have committed an entry of `term`.
+    /// Returns the commit index, after a quorum has acknowledged a message of `term` that was sent after the call.
+    /// Returns `None` if that takes too long or the term is over. This replica must have committed an entry of `term`.
     pub(super) async fn confirm_leadership(&self, term: u64) -> Option<u64> {
         let began = Instant::now();
         // Ask Raft itself. Its metrics may not show yet that this replica has voted for another one.
@@ -50,7 +52,8 @@ impl Node {
         }
     }
 
-    /// Checks `holds` after each acknowledgement from a follower; returns false after `limit`.
+    /// Waits until the condition `holds` is true, and checks it after each acknowledgement from a follower. Returns
+    /// false if it is still not true after `limit`.
     pub(super) async fn wait_acknowledged(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
         let waiting = async {
             loop {

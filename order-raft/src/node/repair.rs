@@ -28,7 +28,7 @@ use crate::{
 
 const ROUND_EVERY: Duration = Duration::from_millis(500);
 
-/// Runs until `shutdown`.
+/// Watches for damage until `shutdown`, and stops the replica for its repair as soon as that is safe.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(watch_damage(&node)).await;
 }
@@ -67,7 +67,8 @@ async fn watch_damage(node: &Node) -> ! {
     }
 }
 
-/// Succeeds if the replica may leave now. `applied` is where it was a round ago.
+/// Prepares the repair of `part`, and succeeds if the replica may leave now. The error says what the repair waits for.
+/// `applied` is the log index that this replica had applied one round ago.
 async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     free_copy_folder(&node.data)?;
     if part == Part::State {
@@ -85,7 +86,8 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
             return Ok(());
         }
     }
-    // It stops saying that it stays before it asks, so two replicas never both leave counting on each other.
+    // Set the flag before asking the others. If two replicas want to leave at the same time, at least one of them then
+    // sees the flag of the other, so they never both leave while counting on each other.
     node.condition.is_leaving.store(true, Ordering::SeqCst);
     let membership = node.membership();
     let staying = join_all(membership.voter_ids().map(|id| stays(node, id, applied))).await;
@@ -94,8 +96,9 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns `id` if that voter works and promises to stay. Only a leader knows what the others store
-/// ([`Node::why_not_working`]), so here the proof is that it has applied the entry `applied`.
+/// Returns `id` if that voter works and is not about to leave for a repair of its own. Only a leader knows what the
+/// others store ([`Node::why_not_working`]). So here a voter counts as working if it has room and has applied the log
+/// index `applied`.
 async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
     let peer = node.peers.get(id);
     let status = peer.status()?;

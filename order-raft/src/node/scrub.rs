@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::Node;
 use crate::{raft::fault::Fault, state_machine::store::FAMILIES};
 
-/// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
+/// The pause between two scrubs. The first scrub begins when the replica starts, because files are often damaged during
+/// an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);

@@ -53,7 +53,7 @@ pub(crate) struct Stores {
 /// A running node, and the parts of it that the admin routes and the shutdown need.
 pub(crate) struct Started {
     pub(crate) node: Arc<Node>,
-    /// None of them ends before `work` is cancelled.
+    /// The node's tasks. None of them ends before the token `work`, which was passed to [`start`], is cancelled.
     pub(crate) tasks: JoinSet<()>,
     pub(crate) raft: OrderRaft,
     pub(crate) gate: Arc<Gate>,
@@ -191,7 +191,8 @@ async fn check_data(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(async { tokio::join!(divergence::watch(&node), scrub::repeat(&node)) }).await;
 }
 
-/// Records the cuts of `bazaar cluster isolate`. They are only for people: Raft must notice a cut by the silence.
+/// Records an event when `bazaar cluster isolate` cuts this replica off, and when the cut ends. The events are only for
+/// people: Raft must notice a cut by the silence.
 async fn note_isolation(node: Arc<Node>) {
     let Some(mut state) = isolation::watch() else { return };
     while state.changed().await.is_ok() {
@@ -240,9 +241,10 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         election_timeout_max: tuning.election_max_ms,
         max_payload_entries: 1_024,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
-        // `maintenance` purges the log instead, because it knows which followers are catching up.
+        // `log_purge` purges the log instead, because it knows which followers are catching up.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // The pauses after failed calls to a follower. They stay at 200 ms, so a follower that returns soon gets entries.
+        // The pauses after failed calls to a follower. They stay at 200 ms, so a follower that returns soon gets
+        // entries.
         backoff: "20ms 40ms 80ms 160ms ...200ms".to_owned(),
         // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).
@@ -250,7 +252,7 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         // The `Detector` decides when the timer may start an election.
         enable_elect: false,
         // A restarted leader must win a new term. In its old term, an applied entry of that term would not prove that
-        // it has applied everything that it acknowledged before the crash (R1 in docs/internals/leases.md).
+        // it has applied everything that it acknowledged before the crash. Reads and leases rely on that.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

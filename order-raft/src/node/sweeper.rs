@@ -1,7 +1,7 @@
 //! Ends the holds whose deadline has passed.
 //!
-//! Apply never reads a clock, because all replicas must reach the same result. It takes the time from each log entry. So
-//! when a hold expires, the leader proposes a *sweep*: an entry that has a time but no operations.
+//! Apply never reads a clock, because all replicas must reach the same result. It takes the time from each log entry.
+//! So when a hold expires, the leader proposes a *sweep*: an entry that has a time but no operations.
 //!
 //! Apply alone decides which holds end. A sweep therefore does no harm if a confirmation of the hold gets into the log
 //! first, or if it comes from a leader that has been deposed.
@@ -16,8 +16,8 @@ use crate::raft::types::LogCommand;
 
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 
-/// Proposes a sweep whenever this replica leads and a hold has expired. Only one sweep is in flight at a time, so trades
-/// get their turn even if many holds expire together. Never returns.
+/// Proposes a sweep whenever this replica leads and a hold has expired. Only one sweep is in flight at a time, so
+/// trades get their turn even if many holds expire together. Never returns.
 pub(super) async fn sweep_holds(node: &Node) {
     let mut ticks = ticks(SWEEP_EVERY);
     loop {

@@ -1,7 +1,7 @@
 //! Completes a rolling upgrade by raising the cluster version (ADR 0012).
 //!
-//! The cluster version says which kinds of log entries all members can apply. While an operator replaces the programs one
-//! by one, the version stays as it is, and the leader rejects operations that need a newer one.
+//! The cluster version says which kinds of log entries all members can apply. While an operator replaces the programs
+//! one by one, the version stays as it is, and the leader rejects operations that need a newer one.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::raft::types::LogCommand;
 
 const VERSION_EVERY: Duration = Duration::from_millis(200);
 
-/// Proposes a higher cluster version when this replica leads and the programs of all members support that version. Never
-/// returns.
+/// Proposes a higher cluster version when this replica leads and the programs of all members support that version.
+/// Never returns.
 pub(super) async fn raise_version(node: &Node) {
     let mut ticks = ticks(VERSION_EVERY);
     loop {
@@ -22,8 +22,8 @@ pub(super) async fn raise_version(node: &Node) {
         if node.state.cluster_version() == version::NEWEST {
             continue;
         }
-        // Learners count too, because they apply the log. One that joins later with an old program stops at the entry or
-        // the snapshot, and so never gets a vote.
+        // Learners count too, because they apply the log. One that joins later with an old program stops at the entry
+        // or the snapshot, and so never gets a vote.
         let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.program_version)).collect();
         let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };

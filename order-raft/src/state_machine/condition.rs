@@ -18,7 +18,8 @@ use crate::{
 /// machine is late by far less, and an operator sees the problem within five seconds.
 pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 
-/// The condition of this replica. The node reports it in its health, and the peer server tells it to the other replicas.
+/// The condition of this replica. The node reports it in its health, and the peer server tells it to the other
+/// replicas.
 #[derive(Debug)]
 pub struct Condition {
     pub(crate) state: Arc<ReplicatedState>,
@@ -66,8 +67,8 @@ impl Condition {
         self.progress().heard(index, Instant::now());
     }
 
-    /// Whether this follower has applied what the leader had committed at most [`STALL_MAX`] ago. Hearing from the leader
-    /// is not enough: heartbeats can arrive while entries do not.
+    /// Whether this follower has applied what the leader had committed at most [`STALL_MAX`] ago. Hearing from the
+    /// leader is not enough: heartbeats can arrive while entries do not.
     pub(crate) fn keeps_up(&self) -> bool {
         self.progress().keeps_up(Instant::now())
     }

@@ -8,7 +8,7 @@
 //!
 //! | service | model |
 //! |---|---|
-//! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/monitor.rs` | `replica.rs` |
+//! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/lease_times.rs` | `replica.rs` |
 //! | `Node::read`, answers of the proposer | `properties.rs` |
 //! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
 //!
