@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     api::{frontend::CacheCounts, retry::Attempted},
-    output::{advice, Report, counted},
+    output::{Report, advice, counted},
 };
 
 /// How many problems a report describes in words. Further problems are only counted.

@@ -11,7 +11,7 @@
 //!   process's name, its data directory and its configuration.
 //! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
 //! - `folder` manages the data directory, with its logs, pid files and lock.
-//! - `names` names the processes and their listeners, and `programs` runs the server programs.
+//! - `names` names the processes, their listeners and the actions, and `programs` runs the server programs.
 //! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
 //! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
 //!
@@ -42,7 +42,6 @@ pub(crate) mod programs;
 mod servers;
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -58,7 +57,7 @@ use futures::future::{join_all, select_ok, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use self::credentials::Credentials;
-pub use self::names::{Name, Target};
+pub use self::names::{Name, Target, Verb};
 pub(crate) use self::{
     folder::Folder,
     names::{FRONTENDS_MAX, Listener, TARGETS, processes},
@@ -89,33 +88,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two polls of a process.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
-
-/// A subcommand of `bazaar cluster` that acts on one process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
-    Kill,
-    Pause,
-    Resume,
-    Stop,
-    Restart,
-    Isolate,
-    /// Ends the isolation of all replicas, whichever process is named.
-    Heal,
-}
-
-impl fmt::Display for Verb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::Stop => "stop",
-            Self::Restart => "restart",
-            Self::Isolate => "isolate",
-            Self::Heal => "heal",
-        })
-    }
-}
 
 /// Selects a cluster on this machine.
 #[derive(Debug, Clone, Args)]

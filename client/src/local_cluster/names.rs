@@ -158,6 +158,33 @@ pub(crate) fn conflict(listeners: &[Listener], config: &ClusterConfig) -> Option
     None
 }
 
+/// A subcommand of `bazaar cluster` that acts on one process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verb {
+    Kill,
+    Pause,
+    Resume,
+    Stop,
+    Restart,
+    Isolate,
+    /// Ends the isolation of all replicas, whichever process is named.
+    Heal,
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Kill => "kill",
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+            Self::Stop => "stop",
+            Self::Restart => "restart",
+            Self::Isolate => "isolate",
+            Self::Heal => "heal",
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

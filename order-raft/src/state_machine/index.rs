@@ -52,6 +52,9 @@ pub(super) struct Index {
     stepping: Mutex<()>,
 }
 
+/// Some orders, and the cursor of the next page if there is one.
+type OrderPage = (Vec<Order>, Option<u64>);
+
 impl Index {
     /// Adds the next orders and other events to the index, in one atomic write. Returns whether more may be waiting.
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
@@ -127,14 +130,8 @@ impl Index {
 
     /// Finds one page of the orders that match `query`, and ignores orders after `end`.
     ///
-    /// Returns the orders, and the cursor of the next page if there is one. Returns `None` if the query needs the index
-    /// and the index is far behind.
-    pub(super) fn find(
-        &self,
-        db: &StateDb,
-        query: &FindOrders,
-        end: Progress,
-    ) -> Result<Option<(Vec<Order>, Option<u64>)>, Fault> {
+    /// Returns `None` if the query needs the index and the index is far behind.
+    pub(super) fn find(&self, db: &StateDb, query: &FindOrders, end: Progress) -> Result<Option<OrderPage>, Fault> {
         let range = query.after.saturating_add(1)..query.before.min(end.orders + 1);
         let prefix = prefix_of(Listed::Orders, &query.account, query.name);
         let mut numbers: Numbers<'_> = match prefix {

@@ -111,7 +111,10 @@ impl StockArgs {
     fn check_named_stocks(&self, listed: &[StockView], policy: Policy) -> Result<()> {
         let find = |name: &StockName| listed.iter().find(|stock| stock.name == *name);
         if let Some(name) = self.stock.iter().find(|name| find(name).is_none()) {
-            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with {}", advice::quoted("stocks"))));
+            bail!(CliError::new(
+                Exit::Refused,
+                format!("stock {name} not found; list all with {}", advice::quoted("stocks"))
+            ));
         }
         if let Some(stock) = self.stock.iter().filter_map(find).find(|stock| !policy.can_use(stock)) {
             let message = format!("cannot trade {}: it restricts sellers or accounts; use --own-stocks", stock.name);
@@ -139,8 +142,11 @@ impl StockArgs {
             Err(error) if Exit::of(&error) == Exit::Interrupted => Err(error),
             // A short outage must not make an experiment trade the user's stocks.
             Err(error) if is_required || is_outage(&error) => {
-                let next =
-                    if is_outage(&error) { format!("see {}", advice::quoted("status")) } else { "a token needs the scopes admin and trade".into() };
+                let next = if is_outage(&error) {
+                    format!("see {}", advice::quoted("status"))
+                } else {
+                    "a token needs the scopes admin and trade".into()
+                };
                 let message = format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
                 bail!(CliError::new(Exit::of(&error), message));
             }

@@ -30,6 +30,9 @@ use crate::{
 /// All replicas must use the same number: changing it needs a new cluster version.
 const EXPIRED_LINES_MAX: usize = 512;
 
+/// The new lines of a hold, and the balances after each step that reserves or releases units.
+type ChangedHold = (Vec<PricedLine>, Vec<Balances>);
+
 /// Decides the lines of one request on copies of the balances, so that nothing changes unless all of them pass.
 struct Draft<'a> {
     account: Option<&'a AccountId>,
@@ -329,11 +332,7 @@ impl<S: Store> Applier<'_, S> {
     ///
     /// Only additional units are checked against the rules of their stock; units that the hold has already stay
     /// reserved. A wanted line becomes several lines if its units have different prices.
-    fn try_change(
-        &self,
-        basket: &Basket,
-        wanted: &[Line],
-    ) -> Result<(Vec<PricedLine>, Vec<Balances>), Failure<S::Error>> {
+    fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<ChangedHold, Failure<S::Error>> {
         let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
         let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
         let part = |units| Quantity::new(units).expect("a part of a line");
