@@ -87,8 +87,9 @@ async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationT
     }
 }
 
-/// Returns the listing with a new key if another request has used its key, and otherwise `None`. Logs a warning if the
-/// listing was rejected for another reason than that the stock exists.
+/// Decides whether a listing from the stocks file must be submitted again. That is so only if another request has used
+/// its idempotency key; the listing is then returned with a new key. A rejected listing is not repeated, and is logged
+/// unless the reason is that the stock exists already.
 fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
     match decision {
         // The keys of the file are predictable, so a client can have used one for a trade before the catalog started.

@@ -27,14 +27,17 @@ pub(crate) async fn submit(
     shutdown: &CancellationToken,
 ) -> Result<Submitted, ApiError> {
     let operations: Vec<Operation> = listings.iter().cloned().map(Operation::from).collect();
+    // True if some attempt may have been applied although no response has said so.
     let mut maybe_applied = false;
     let retrying = async {
         loop {
             let leader = replicas.directory().leader().map(|(id, _)| id);
             let mut directory = replicas.watch();
-            // A leader that is cut off from its followers keeps its link open, and never replies.
+            // A leader that is cut off from its followers keeps its link open, and never replies. So the call below is
+            // abandoned and repeated as soon as another replica leads.
             let replaced = directory.wait_for(|now| now.leader().is_some_and(|(id, _)| Some(id) != leader));
             if let Some(link) = leader.and_then(|id| replicas.link(id)) {
+                // This attempt may be applied from now on. `before` says whether an earlier attempt may have been.
                 let before = std::mem::replace(&mut maybe_applied, true);
                 let call =
                     link.call(|to| ToReplica::Submit(operations.clone(), to), RequestContext::current().as_ref());
@@ -42,17 +45,21 @@ pub(crate) async fn submit(
                     reply = call => reply,
                     true = async { replaced.await.is_ok() } => continue,
                 };
+                // The outer result says whether a response has arrived, and the inner one is the leader's answer.
                 match reply.map(|reply| reply.map_err(ApiError::from)) {
                     Ok(Ok(submitted)) if submitted.decisions.contains(&Decision::NoSpace) => {
                         return Err(ApiError::no_space().undecided(before));
                     }
                     Ok(Ok(submitted)) => return Ok(submitted),
-                    // This refusal says nothing about an earlier attempt whose response was lost.
+                    // A retry would not help, so give up. The outcome is reported as unknown if an earlier attempt has
+                    // lost its response, because this refusal says nothing about that attempt.
                     Ok(Err(error)) if !is_temporary(&error) => {
                         let is_unknown = before || error.kind == ErrorKind::Internal;
                         return Err(error.undecided(is_unknown));
                     }
+                    // A temporary error: try again.
                     Ok(Err(error)) => maybe_applied = before || error.outcome == Some(CommitStatus::Unknown),
+                    // No response has arrived, so `maybe_applied` stays true. Try again.
                     Err(_) => {}
                 }
             }
@@ -61,6 +68,7 @@ pub(crate) async fn submit(
     };
     match shutdown.run_until_cancelled(timeout(SUBMIT_DEADLINE, retrying)).await {
         Some(Ok(result)) => result,
+        // The deadline has passed, or the catalog is stopping.
         _ if maybe_applied => Err(unknown()),
         _ => Err(no_leader()),
     }
@@ -75,10 +83,12 @@ fn is_temporary(error: &ApiError) -> bool {
         )
 }
 
+/// The error for a change that no leader has accepted in time, and that has certainly not been applied.
 fn no_leader() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "no order leader is available; try again").with_outcome(CommitStatus::NotApplied)
 }
 
+/// The error for a change that was sent to a leader, and may or may not have been applied.
 fn unknown() -> ApiError {
     ApiError::new(ErrorKind::OutcomeUnknown, "outcome unknown; retry with the same idempotency key")
         .with_outcome(CommitStatus::Unknown)

@@ -24,6 +24,7 @@ use crate::{
 pub(crate) async fn run(catalog: Arc<Catalog>, replicas: Arc<Replicas>) -> Infallible {
     let connecting = async {
         let cluster = replicas.joined().await;
+        // A random number, by which the replicas tell this process from an earlier or later catalog.
         let hello = CatalogHello { incarnation: Uuid::new_v4().as_u64_pair().1 };
         replicas.for_each(|_, dialer| stay_connected(Arc::clone(&catalog), dialer, hello, Arc::clone(&cluster))).await
     };
@@ -65,7 +66,8 @@ async fn stay_connected(
         let Ok(link) = dialer.dial(hello, Some(&cluster)).await else { continue };
         let served = serve_replica(&catalog, link).await;
         if let Err(error) = served {
-            // On the next link, the leader starts over by asking for the catalog's position.
+            // The link has been dropped, and the loop dials again after a pause. That repairs the disagreement, because
+            // on a new link the leader first asks for the catalog's log index.
             tracing::warn!(%error, "rejected a change from the leader; reconnecting");
             tokio::time::sleep(catalog.leases.ttl() / 4).await;
         }
@@ -79,7 +81,8 @@ async fn serve_replica(
     mut link: Link<CatalogToReplica, ReplicaToCatalog>,
 ) -> Result<(), ApiError> {
     let mut renewals = ticks(catalog.leases.renew_every());
-    // A change can wait for frontends for a whole lease, and renewals must go on meanwhile.
+    // The changes that are in progress. They run beside this loop, because a change can wait for frontends for a whole
+    // lease, and renewals must go on meanwhile.
     let mut changes: FuturesUnordered<BoxFuture<'_, Result<Published, ApiError>>> = FuturesUnordered::new();
     loop {
         tokio::select! {

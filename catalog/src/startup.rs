@@ -87,7 +87,8 @@ pub async fn run(
     tasks.wait().await;
     catalog.close().await;
     if let Some(Replaced { successor }) = result.as_ref().err().and_then(|error| error.downcast_ref()) {
-        // The new cluster has other log indexes, and its leader will send the inventory.
+        // The replicas now belong to the cluster `successor`, in which the log index of this copy means nothing. So
+        // empty the copy; the new leader sends all stocks after the next start.
         store.write(successor, &Change::to_empty())?;
     }
     result.and(store.flush().map_err(Into::into))

@@ -109,6 +109,7 @@ impl RocksStore {
         Ok(Some((position.cluster_id, InventoryCopy { applied: position.applied, stocks })))
     }
 
+    /// Returns the RocksDB column family `name`, which is `STOCKS` or `META`.
     fn family(&self, name: &str) -> &ColumnFamily {
         self.db.cf_handle(name).expect("opening the database creates both column families")
     }
@@ -126,7 +127,8 @@ impl RocksStore {
         let started = Instant::now();
         stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), codec::encode(stock)));
         batch.put_cf(self.family(META), ORIGIN_KEY, codec::encode(position));
-        // A failed write has lost its changes. A later one would store a position that claims to include them.
+        // Write nothing after a failure. The failed write has lost its changes, and a later write would store a log
+        // position that claims to include them.
         if failure.is_none() {
             *failure = self.db.write(batch).err();
         }
@@ -134,10 +136,12 @@ impl RocksStore {
         failure.clone().map_or(Ok(()), |cause| Err(self.failed("write", cause)))
     }
 
+    /// Builds the error for a failed RocksDB call. `action` is the verb for the message, such as "read".
     fn failed(&self, action: &'static str, cause: rocksdb::Error) -> StoreError {
         StoreError::Database { path: self.path.clone(), action, cause }
     }
 
+    /// Builds the error for a record under `key` that cannot be decoded.
     fn corrupt(&self, key: &[u8], cause: DecodeError) -> StoreError {
         StoreError::Record { path: self.path.clone(), key: String::from_utf8_lossy(key).into_owned(), cause }
     }
@@ -147,6 +151,7 @@ impl Store for RocksStore {
     fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError> {
         let position = CopyOrigin { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
+            // Collect the stocks in memory for the next flush. A newer value of a stock replaces an older one.
             StockUpdate::Changed(stocks) => {
                 let mut unwritten = self.unwritten.lock();
                 let (mut changed, _) = unwritten.take().unwrap_or_default();
@@ -154,6 +159,8 @@ impl Store for RocksStore {
                 *unwritten = Some((changed, position));
                 Ok(())
             }
+            // A whole inventory replaces everything: drop the unwritten changes, and delete all stored stocks (from the
+            // empty key onwards) in the same atomic write that stores the new ones.
             StockUpdate::All(stocks) => {
                 let mut failure = self.failure.lock();
                 *self.unwritten.lock() = None;
@@ -174,10 +181,12 @@ impl Store for RocksStore {
     }
 }
 
+/// The RocksDB settings for the whole database. They keep its open files, threads and logs few.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
+    // Use at most 12% of the files that the process may open.
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if the system cannot create them.
     options.set_max_file_opening_threads(1);
@@ -186,6 +195,7 @@ fn database_options() -> Options {
     options
 }
 
+/// The RocksDB settings for one column family. They limit the memory for write buffers and the read cache.
 fn family_options() -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);

@@ -32,6 +32,7 @@ impl Catalog {
         let catalog = Arc::clone(self);
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
             while let Some((message, cause)) = link.receive().await {
+                // `cause` is the client request, if any, that led to the message. Logs and traces then name it.
                 let stays_open = cause.scope(async { catalog.handle(cache, &link, message) }).await;
                 if !stays_open {
                     break;
@@ -81,6 +82,7 @@ impl Catalog {
                 self.acks_changed.notify_one();
                 false
             }
+            // The message names more stocks than its limit allows, so the link is closed.
             FrontendToCatalog::Acknowledge { .. } | FrontendToCatalog::Fetch(_) => false,
         })
     }

@@ -83,11 +83,12 @@ impl Frontends {
         now: MonotonicTime,
     ) {
         if self.connections.len() >= super::FRONTENDS_MAX {
-            // Lost frontends are only remembered for the status and their budgets.
+            // The table is full, so drop the closed links. They are kept only for the status and the delay budgets.
             self.connections.retain(|_, connection| connection.link.is_open());
         }
         // A frontend that listens on 0.0.0.0 learns its address from its first link to a replica, which can come after
-        // its first link to the catalog. The earlier address must not remain in the status as a lost frontend.
+        // its first link to the catalog. So remove the links that the same process (`incarnation`) has opened under
+        // another address. Otherwise the status would show them as a lost frontend.
         self.connections.retain(|_, other| other.incarnation != incarnation || other.location == location);
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
         self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
@@ -115,6 +116,7 @@ impl Frontends {
         });
     }
 
+    /// Queues a message for the frontend that owns `cache`. Does nothing if that link has been forgotten.
     fn send(&self, cache: CacheId, message: &CatalogToFrontend, context: Option<&RequestContext>) {
         if let Some(connection) = self.connections.get(&cache) {
             connection.link.send(message, context);
@@ -148,6 +150,7 @@ impl Frontends {
     /// budgets. Logs a warning if that suspends a frontend.
     pub(super) fn end_waits(&mut self, ledger: &Ledger, now: MonotonicTime) {
         let waited = now.since(self.sent_at);
+        // Store the caches that are still awaited, and go through those that were awaited at the previous call.
         for cache in std::mem::replace(&mut self.awaited, ledger.awaited(now)) {
             if self.awaited.contains(&cache) {
                 continue;
@@ -199,9 +202,10 @@ impl Frontends {
     fn usual(&self, location: &Location) -> Duration {
         let others = self.connections.values().filter(|other| other.location != *location && other.link.is_open());
         match others.filter_map(|other| other.link.round_trip()).min() {
-            // If all frontends are slow, the cause is the catalog or the load, and losing the caches would add to it.
+            // Compare with the nearest other frontend. If all frontends are slow, the cause is the catalog or the load.
+            // None of them is blamed then, because losing their caches would add to the load.
             Some(nearest) => nearest.max(self.commit_time),
-            // The only frontend delays nobody but its own clients.
+            // A frontend that is alone delays only its own clients, so it may take as long as a whole lease.
             None => self.leases.ttl(),
         }
     }
@@ -233,7 +237,8 @@ impl Frontends {
                 && !self.commit_time.is_zero()
                 && round_trip > self.usual(location) * 2
             {
-                // If commits take as long, all hosts are this far apart, and no part is faulty.
+                // Distance is reported only if the round trip is more than twice the usual delay. Otherwise all hosts
+                // are about this far apart, and this frontend is not at fault.
                 let millis = round_trip.as_millis();
                 status.problem =
                     Some(format!("gets no lease, because it is too far from the catalog (round trip {millis} ms)"));

@@ -128,11 +128,13 @@ impl Catalog {
         change(&mut ledger, &mut frontends, self.clock.now())
     }
 
-    /// Records a lease from the leader.
+    /// Records a lease that the leader has granted. `asked_at` is when the catalog asked for it; the duration of the
+    /// lease counts from that time.
     pub(crate) fn lease_granted(&self, asked_at: MonotonicTime, grant: LeaseGrant) {
         self.update(|ledger, _, now| ledger.lease_granted(asked_at, grant, now));
     }
 
+    /// Builds the reply that tells the leader up to which log index the copy is stored and visible to lookups.
     fn reply(&self) -> PublishReply {
         self.read().reply(self.clock.now())
     }
@@ -163,20 +165,24 @@ impl Catalog {
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
 
-    /// Applies a batch of changed stocks from the leader, and returns once lookups see it. `commit_time` is how long
-    /// recent commits took at the leader.
+    /// Applies a batch of changed stocks from the leader, and returns once lookups see the new values. The result is
+    /// the reply for the leader, and the time spent waiting for frontends. The work runs in its own task, so it
+    /// completes even if the caller is cancelled.
     pub(crate) async fn publish(
         self: &Arc<Self>,
         cluster: Arc<str>,
         batch: PublishBatch,
         commit_time: Duration,
     ) -> Result<Published, ApiError> {
+        // `commit_time` is how long recent commits took at the leader. Trades take that long anyway, so a frontend is
+        // blamed only for longer delays. The value is capped at one lease duration, the longest wait for a frontend.
         self.frontends.lock().commit_time = commit_time.min(self.leases.ttl());
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_batch(&cluster, batch).await }).await
     }
 
-    /// Replaces the whole inventory, and returns once the new one is exposed.
+    /// Replaces all stocks with the leader's `snapshot`, and returns once lookups see them. A snapshot that is not
+    /// newer than the copy is ignored.
     pub(crate) async fn replace(
         self: &Arc<Self>,
         cluster: Arc<str>,
@@ -220,7 +226,8 @@ impl Catalog {
         let work = async move {
             let _permit = permit;
             tokio::select! {
-                // A shutdown does drop a change halfway. So it comes first: the next change must not begin any more.
+                // At shutdown, the change is dropped even if it is half done. Shutdown is checked first, so that no
+                // waiting change begins while the dropped one is still pending.
                 biased;
                 () = shutdown.cancelled() => Err(stopping()),
                 reply = change => reply,
@@ -238,7 +245,8 @@ impl Catalog {
     async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
-        // Only the holder of the store changes the stocks, so the verdict stays true after the ledger is unlocked.
+        // Only the task that has locked `store` changes the stocks, so the verdict stays true after the ledger is
+        // unlocked.
         let verdict = self.read().check_batch(&batch)?;
         let applied = self.read().applied();
         let change = match verdict {
@@ -254,6 +262,7 @@ impl Catalog {
                 return Ok((PublishReply { needs_inventory: true, ..self.reply() }, Duration::ZERO));
             }
         };
+        // The batch starts after the end of the copy. `change` is empty then, and the reply says where to start.
         if batch.previous > applied {
             metrics::PUBLISH_GAPS.counter().increment(1);
         }
@@ -304,6 +313,7 @@ impl Catalog {
     async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
         let mut span = None;
+        // Step 1: make the change pending, and send an invalidation to each frontend that may cache its stocks.
         let waits_for_acks = self.update(|ledger, frontends, now| {
             let invalidations = ledger.begin(change);
             let context = RequestContext::current().filter(|_| !invalidations.is_empty());
@@ -314,6 +324,7 @@ impl Catalog {
             frontends.invalidate(invalidations, awaited, context.as_ref(), now);
             waits_for_acks
         });
+        // Step 2: try to expose the change, and sleep until the next acknowledgement or lease end if that fails.
         let mut waited = Duration::ZERO;
         loop {
             let advance = self.update(|ledger, frontends, now| {
@@ -371,6 +382,7 @@ impl Catalog {
     }
 }
 
+/// The error for a change that arrives or is interrupted while the catalog shuts down.
 fn stopping() -> ApiError {
     ApiError::new(ErrorKind::CatalogUnavailable, "the catalog is stopping; try again")
 }

@@ -48,8 +48,10 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
         note_disk(&scraped.data);
         scraped.catalog.update_gauges();
     };
+    // The route on which frontends open their links.
     let leased = OpenApiRouter::default().route(CacheHello::PATH, get(connect));
     let leased = tls.only(|who| who == Identity::Frontend, leased);
+    // The route that changes stocks. If tokens are configured, it also needs one with the admin permission.
     let changed = OpenApiRouter::default().routes(routes!(admin::change_listing));
     let changed = auth.guard(|_| Some(Permission::Admin), changed);
     let changed = tls.only(|who| who == Identity::Operator, changed);

@@ -137,7 +137,8 @@ pub(super) async fn list(
         let extra = read_headers(&reading, query.consistency)?;
         Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_deref()))
     };
-    // A page is quick, and must not wait for a thread behind lists of all stocks.
+    // Listing all stocks is slow, so it runs on another thread. A page is quick and is built here, so that it never
+    // waits behind such lists.
     if is_page { respond() } else { offload(respond).await }
 }
 

@@ -27,6 +27,7 @@ pub(super) struct RemoteCache {
     awaited_until: MonotonicTime,
     /// The stocks whose new values the frontend wants as soon as they are exposed.
     pub(super) prefetch: Vec<StockName>,
+    /// Whether the link has closed. The record is then kept only until `lease_end`.
     is_closed: bool,
 }
 
@@ -75,6 +76,7 @@ impl Caches {
                 }
                 StockUpdate::Changed(stocks) => {
                     let mut names: Vec<StockName> = stocks.iter().map(|stock| stock.name).collect();
+                    // Keep the names that this cache may hold, and strike them from its record at the same time.
                     names.retain(|name| cache.stocks.remove(name));
                     if names.is_empty() {
                         continue;
@@ -95,7 +97,8 @@ impl Caches {
     pub(super) fn acknowledge(&mut self, id: CacheId) {
         let cache = self.get(id);
         cache.unacknowledged = cache.unacknowledged.saturating_sub(1);
-        // Acknowledgements come in order, and the invalidation of the pending change was the last one.
+        // Acknowledgements come in order, and the invalidation of the pending change was sent last. So that
+        // invalidation is acknowledged only when none is outstanding.
         if cache.unacknowledged == 0 {
             cache.awaited_until = MonotonicTime::ZERO;
         }
@@ -107,12 +110,14 @@ impl Caches {
         self.by_id.iter().map(|(id, cache)| (*id, cache.awaited_until)).filter(move |(_, until)| *until > now)
     }
 
-    /// Removes closed caches whose leases have ended. Also sets times in the past to zero, so that the model checker
-    /// sees equivalent states as equal.
+    /// Cleans up after leases that have ended by `now`. The record of a closed link is removed once its lease is over,
+    /// because that frontend can no longer answer from its cache.
     pub(super) fn forget_past(&mut self, now: MonotonicTime) {
         self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
         for cache in self.by_id.values_mut() {
             assert!(cache.awaited_until <= cache.lease_end, "a change waits only for a lease that was granted");
+            // All times in the past mean the same: "over". Setting them to zero changes no behaviour, but lets the
+            // model checker (a test that explores all states) recognise states that differ only in such times.
             for time in [&mut cache.lease_end, &mut cache.awaited_until] {
                 if *time <= now {
                     *time = MonotonicTime::ZERO;

@@ -24,7 +24,8 @@ struct Grant {
 pub(super) struct Grants(Vec<Grant>);
 
 impl Grants {
-    /// Adds a lease, and removes those that have expired or that it replaces.
+    /// Adds a lease, and removes those that have expired or that it replaces. The lease lasts until `end`, and may be
+    /// used once lookups see the log index `floor`.
     pub(super) fn add(&mut self, floor: u64, end: MonotonicTime, now: MonotonicTime) {
         // One lease replaces another only if it is usable as early and lasts as long. Under load, the floor of the newest
         // lease is often not exposed yet, and lookups would fail after each renewal without the older ones.
@@ -40,7 +41,8 @@ impl Grants {
 
     /// The remaining time of the longest lease whose floor is at most `exposed`; `None` if there is no such lease.
     pub(super) fn longest(&self, exposed: u64, now: MonotonicTime) -> Option<Duration> {
-        // The leader may have responded to trades up to the floor without the catalog, which must not contradict them.
+        // The leader may have answered trades up to a lease's floor without waiting for the catalog. Lookups would miss
+        // those trades until the floor is exposed, so a lease with a higher floor is skipped.
         let usable = self.0.iter().filter(|grant| grant.floor <= exposed && grant.end > now);
         usable.map(|grant| grant.end.since(now)).max()
     }

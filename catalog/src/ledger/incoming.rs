@@ -68,7 +68,8 @@ impl Ledger {
         Change { through: self.applied, update: StockUpdate::Changed(Vec::new()) }
     }
 
-    /// Whether a change starts at the version in the copy, and raises it.
+    /// Whether `change` follows directly on the copy: its previous version must be the version that the copy has of
+    /// that stock (`None` for a new stock), and its new version must be higher.
     fn is_continued_by(&self, change: &StockChange) -> bool {
         // Removed stocks count, because their versions go on when they are listed again.
         let own = self.record(change.stock.name).map(|stock| stock.version);

@@ -38,6 +38,7 @@ impl Change {
 }
 
 impl From<InventorySnapshot> for Change {
+    /// Returns the change that replaces all stocks with those of `inventory`.
     fn from(inventory: InventorySnapshot) -> Self {
         let stocks = inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect();
         Self { through: inventory.index, update: StockUpdate::All(stocks) }

@@ -81,7 +81,9 @@ pub struct Ledger {
     checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
+    /// The leases that the catalog has from the leader.
     grants: Grants,
+    /// The lease of each frontend, and the stocks that its cache may hold.
     caches: Caches,
     /// Until this time, frontends may still have leases from an earlier catalog process. So the catalog exposes nothing
     /// and grants nothing before it (lease rule R6).
@@ -192,7 +194,8 @@ impl Ledger {
         self.caches.get(cache).prefetch = prefetch;
     }
 
-    /// The caches for which the pending change waits.
+    /// Returns the caches that hold up the pending change: their frontends have not acknowledged its invalidation, and
+    /// still have a lease from before it.
     pub fn awaited(&self, now: MonotonicTime) -> Vec<CacheId> {
         self.caches.awaited(now).map(|(cache, _)| cache).collect()
     }
@@ -206,11 +209,14 @@ impl Ledger {
             return Advance::Exposed(None);
         }
         if now < self.silent_until {
-            // Frontends that this process has never heard of may still use leases from the previous one (R6).
+            // The catalog has just started or discarded its copy. Frontends that it knows nothing about may still
+            // answer from their caches under earlier leases, so wait until those have ended (lease rule R6).
             return Advance::Waits(self.silent_until);
         }
         if let Some(first_end) = self.caches.awaited(now).map(|(_, until)| until).min() {
-            // If lookups returned the new value now, a client could see it and then the old one from such a cache.
+            // Some frontend has not acknowledged its invalidation, and still has a lease. If lookups returned the new
+            // value now, a client could see it and then the old one from that cache. So wait, and check again when the
+            // first of these leases ends.
             return Advance::Waits(first_end);
         }
         self.exposed = self.applied;
@@ -247,18 +253,23 @@ impl Ledger {
 
     /// Records a lease from the leader, for which the catalog has asked at `asked_at`.
     pub fn lease_granted(&mut self, asked_at: MonotonicTime, grant: LeaseGrant, now: MonotonicTime) {
-        // The leader counts from its grant, which was later than the request. Counting from the response instead would
-        // let a delayed response extend the lease beyond the time for which the leader waits.
+        // The lease is counted from the request, so it ends here no later than at the leader, which counts from its
+        // grant. Counting from the response would let a delayed response extend the lease beyond the time for which the
+        // leader waits.
         self.grants.add(grant.floor, asked_at.plus(grant.duration), now);
     }
 
-    /// Grants a frontend a lease, if the catalog has one itself, and returns its duration.
+    /// Grants a lease to the frontend that owns `cache`, and returns its duration. The frontend may answer lookups from
+    /// its cache for that long. Returns `None` if the catalog has no usable lease from the leader.
     pub fn renew(&mut self, cache: CacheId, now: MonotonicTime) -> Option<Duration> {
-        // The leader knows nothing of frontends, and waits only for the catalog's lease. So theirs must end first (R2).
-        // After a crash, the next catalog is silent for only one TTL (R6).
+        // The duration has two limits. It must not exceed the rest of the catalog's own lease, because the leader knows
+        // nothing of frontends and waits only for the catalog's lease (lease rule R2). And it must not exceed the
+        // configured lease duration (`ttl`), because a restarted catalog waits only that long for old leases to end
+        // (lease rule R6).
         let duration = self.own_lease(now)?.min(self.leases.ttl());
-        // The recorded end includes the margin, because the frontend's clock may be slower than this one. It never moves
-        // back, because the frontend keeps the longest of its leases.
+        // Record until when a change may have to wait for this frontend. `granted` adds a safety margin, because the
+        // frontend's clock may be slower than this one. The recorded end never moves back, because the frontend keeps
+        // the longest of its leases.
         let cache = self.caches.get(cache);
         cache.lease_end = cache.lease_end.max(now.plus(self.leases.granted(duration)));
         Some(duration)
@@ -291,8 +302,9 @@ impl Ledger {
     /// stock, so that the next change of the stock invalidates it.
     pub fn fetch(&mut self, cache: CacheId, fetch: Fetch, now: MonotonicTime) -> Reading<Option<Stock>> {
         let reading = self.peek(fetch.name, now);
-        // The invalidation of a changing stock has been sent already, so nothing would remove the old value from the
-        // cache again (R8).
+        // While a change of this stock is pending, lookups still return the old value, and the invalidations have been
+        // sent already. Nothing would remove that value from the cache again, so the frontend must not cache it (lease
+        // rule R8).
         let is_changing = self.pending.as_ref().is_some_and(|pending| pending.contains(fetch.name));
         let cacheable = fetch.for_cache && reading.value.is_some() && !is_changing;
         if cacheable {

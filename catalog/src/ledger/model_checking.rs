@@ -16,6 +16,7 @@ impl Ledger {
         }
     }
 
+    /// Whether a change has been stored, but is not visible to lookups yet.
     pub fn has_pending_change(&self) -> bool {
         self.pending.is_some()
     }
