@@ -26,7 +26,8 @@ impl Digest {
     /// The digest after one more order, given as it is stored.
     #[must_use]
     pub fn extended_by_record(&self, record: &[u8]) -> Self {
-        // Hashing one buffer is faster than hashing its parts.
+        // Hash this digest followed by the record. Both are first copied into one buffer, because that is faster than
+        // hashing them in two parts. A record too long for the buffer takes the slower way, with the same result.
         let mut message = [0; CHAINED_BYTES];
         let length = self.0.len() + record.len();
         if length > message.len() {
@@ -98,7 +99,8 @@ fn hash_stock(stock: &Stock) -> u64 {
         u64::from(*is_open),
         *counted_version,
     ];
-    // Fibonacci hashing moves each bit into the higher ones, and the rotation brings those down again.
+    // `mix` adds one word to the hash. The multiplication (Fibonacci hashing) spreads each bit into the higher bits,
+    // and the rotation moves those down again, so that every bit of the word affects the whole hash.
     let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     let of_name = name.as_bytes().iter().map(|byte| u64::from(*byte)).fold(0, mix);
     numbers.into_iter().fold(of_name, mix)

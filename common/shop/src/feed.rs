@@ -90,6 +90,7 @@ impl UnitChange {
     /// for a new hold, and an empty `after` for one that ends.
     pub fn of_hold(before: &[PricedLine], after: &[PricedLine]) -> Vec<Self> {
         let mut held = BTreeMap::new();
+        // Subtract the old lines and add the new ones, which leaves the difference for each stock.
         for (lines, sign) in [(before, -1), (after, 1)] {
             for line in lines {
                 *held.entry(line.name).or_insert(0) += sign * line.quantity.get().cast_signed();
@@ -139,6 +140,7 @@ impl Event {
     pub fn changes(&self) -> Vec<UnitChange> {
         match self {
             Self::Order(order) => {
+                // A buy takes units (-1) and a sell adds them (1). A return that is not restocked changes nothing (0).
                 let sign = if order.side == Side::Buy { -1 } else { i64::from(order.restock) };
                 vec![UnitChange { name: order.name, on_hand: sign * order.quantity.get().cast_signed(), held: 0 }]
             }

@@ -30,6 +30,7 @@ impl AccountFilter {
 }
 
 impl From<Option<AccountId>> for AccountFilter {
+    /// Selects the named account. `None` selects everything, not just the items without an account.
     fn from(named: Option<AccountId>) -> Self {
         named.map_or(Self::Any, Self::Account)
     }

@@ -29,7 +29,7 @@ pub struct Stock {
     /// The units that open holds have reserved. This can exceed `on_hand` if a manager has lowered that.
     pub held: u64,
     pub sellers: Sellers,
-    /// The most that one account may own and hold together.
+    /// The maximum number of units that one account may own and hold together, or `None` for no limit.
     pub max_per_account: Option<u64>,
     /// A closed stock takes no buys, sells or new holds.
     pub is_open: bool,
@@ -234,6 +234,7 @@ impl Balances {
         }
     }
 
+    /// Rejects a stock that has been removed, as if it did not exist.
     fn check_listed(&self) -> Result<(), Rejection> {
         if self.stock.is_listed() { Ok(()) } else { Err(Rejection::StockNotFound) }
     }
@@ -294,6 +295,7 @@ impl Balances {
     #[must_use]
     pub fn moved(mut self, movement: Movement, quantity: Quantity) -> Self {
         let units = quantity.get().cast_signed();
+        // What the movement adds to the units on hand, to the held units, and to the units that the account owns.
         let (on_hand, held, owned) = match movement {
             Movement::Trade(Side::Buy) => (-units, 0, units),
             Movement::Trade(Side::Sell) => (units, 0, -units),
@@ -305,7 +307,8 @@ impl Balances {
         let stock = &mut self.stock;
         stock.on_hand = stock.on_hand.strict_add_signed(on_hand);
         stock.held = stock.held.strict_add_signed(held);
-        // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
+        // The volume is only a statistic, so it stops counting at its limit. If that limit rejected trades instead, one
+        // client could stop a stock for good.
         stock.trade_volume = stock.trade_volume.saturating_add(owned.unsigned_abs()).min(STOCK_QUANTITY_MAX);
         stock.version += 1;
         if let Some(position) = &mut self.position {
@@ -334,6 +337,7 @@ pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> 
 /// Decides a request to list, change or remove a stock, and returns the new state of the stock. `records` is the number
 /// of all stocks, including removed ones.
 pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
+    // `listed` is the stock for changes that need it on the market. `new` builds the stock for a request to list it.
     let listed = stock.copied().filter(Stock::is_listed).ok_or(Rejection::StockNotFound);
     let new = |price, quantity| match stock {
         Some(stock) if stock.is_listed() => Err(Rejection::AlreadyListed),
@@ -353,11 +357,13 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
             held => return Err(Rejection::StockHeld { held }),
         },
     };
-    // After returns, a stock can be above its maximum. That stops only changes that make it worse.
+    // Returns can leave a stock above its maximum, and a manager must still be able to reprice or lower it. So the
+    // maximum is checked only for a new stock, for added units, and when the maximum itself changes.
     if stock.is_none_or(|before| changed.on_hand > before.on_hand || changed.max_quantity != before.max_quantity) {
         changed.check_maximum()?;
     }
     let version = stock.map_or(0, |stock| stock.version) + 1;
+    // `counted_version` records the last change of the units by a manager, so other changes leave it as it is.
     let keeps_units =
         matches!(listing.change, ListingChange::Reprice { .. } | ListingChange::Update(Update { quantity: None, .. }));
     Ok(Stock { version, counted_version: if keeps_units { changed.counted_version } else { version }, ..changed })
@@ -368,15 +374,18 @@ fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
     stock.check_version(update.version)?;
     let on_hand = match update.quantity {
         None => stock.on_hand,
-        // Nothing is to be available. If fewer units exist than are held, this must not create the missing ones.
+        // The manager wants no units to be available, so only the held ones stay. `min` ensures that no units are
+        // created if fewer exist than are held.
         Some(QuantityChange::Available(0)) => stock.on_hand.min(stock.held),
         Some(QuantityChange::Available(quantity)) => quantity.saturating_add(stock.held),
         Some(QuantityChange::Count { on_hand, since: None }) => on_hand,
         Some(QuantityChange::Count { on_hand, since: Some(since) }) => {
-            // Two imports of one count would otherwise both add their difference.
+            // The count was taken at the version `since.version`. Reject it if a manager has changed the units after
+            // that. Otherwise importing the same count twice would apply its difference twice.
             if !(stock.counted_version..=stock.version).contains(&since.version) {
                 return Err(Rejection::StockChanged { version: stock.version });
             }
+            // The counted units, corrected by what was sold and returned since the count.
             on_hand.saturating_add(stock.on_hand).saturating_sub(since.on_hand)
         }
         Some(QuantityChange::Lower(by)) => {

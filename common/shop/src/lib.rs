@@ -47,12 +47,13 @@
 //! };
 //! shop.apply(&Command::new(vec![Listing::new("list".parse()?, name, list)]))?;
 //!
-//! // The trade becomes order 1.
+//! // The trade becomes order 1. `Ordered` is the decision for a trade that has a new key and is accepted.
 //! let buy = Trade::new("buy-1".parse()?, name, Side::Buy, Quantity::new(3)?);
 //! let decisions = shop.apply(&Command::new(vec![buy.clone()]))?;
 //! assert!(matches!(decisions[0], Decision::Ordered { number: 1, .. }));
 //!
 //! // The hold reserves five tickets for ten minutes. They stay on hand, but only two can be bought.
+//! // `is_account_implied` is true only if a frontend has filled in `account` from the client's token.
 //! let hold = Operation::Basket(NewBasket {
 //!     key: "hold-1".parse()?,
 //!     lines: vec![Line { name, side: Side::Buy, quantity: Quantity::new(5)?, limit_price: None, price: None }],
@@ -64,7 +65,8 @@
 //! let decisions = shop.apply(&Command::new(vec![hold]))?;
 //! assert!(matches!(&decisions[0], Decision::Basket(basket) if basket.state == BasketState::Held));
 //!
-//! // The repeated key gets its first outcome and buys nothing. The same trade with a new key is rejected.
+//! // The repeated key gets its first outcome again (`Replayed`), and buys nothing. The same trade with a new key is
+//! // rejected. `Fresh` is the decision for a new key whose result, like this rejection, is just an `Outcome`.
 //! let other = Trade { key: "buy-2".parse()?, ..buy.clone() };
 //! let decisions = shop.apply(&Command::new(vec![buy, other]))?;
 //! assert!(matches!(decisions[0], Decision::Replayed(Outcome::Accepted { number: 1, .. })));

@@ -59,13 +59,14 @@ impl Operation {
     /// sent, and nothing that the service has added. It is stored, so it must never change for a given request.
     pub fn fingerprint(&self) -> u64 {
         match self {
+            // The numbers 1 to 4 below (and 0 for a trade) keep the hashes of different kinds of operations apart.
             Self::Trade(trade) => trade.fingerprint(),
             Self::Listing(Listing { key: _, name, change, reference }) => fingerprint(1, &(name, change, reference)),
             Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
                 let sent_account = if *is_account_implied { &None } else { account };
                 fingerprint(2, &(lines, sent_account, reference, hold_seconds))
             }
-            // The frontend adds the other fields, and they can differ in a retry.
+            // The fields that the frontend adds, such as `actor`, are left out, because they can differ in a retry.
             Self::OnBasket(BasketRequest { id, action, .. }) => fingerprint(3, &(id, action)),
             Self::Return(Return { number, quantity, restock, .. }) => fingerprint(4, &(number, quantity, restock)),
         }
@@ -184,7 +185,8 @@ impl Trade {
             is_account_implied,
             legacy_side: _,
         } = self;
-        // Only what the client has sent counts. Its token may be bound to another account before a retry.
+        // Leave out an account that was taken from the client's token. The token may be bound to another account before
+        // a retry, and the retry must still have the same hash.
         let account = if *is_account_implied { &None } else { account };
         fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
     }
@@ -216,6 +218,7 @@ pub struct NewBasket {
     pub hold_seconds: Option<u32>,
 }
 
+/// Checks that a request has 1 to `BASKET_LINES_MAX` lines.
 fn validate_count(count: usize) -> Result<(), InvalidValue> {
     if (1..=BASKET_LINES_MAX).contains(&count) {
         return Ok(());
@@ -232,6 +235,7 @@ fn validate_lines(lines: &[Line], is_held: bool) -> Result<(), InvalidValue> {
     }
 }
 
+/// Checks that the duration of a hold, if one is given, is 1 to `HOLD_SECONDS_MAX` seconds.
 fn validate_seconds(hold_seconds: Option<u32>) -> Result<(), InvalidValue> {
     match hold_seconds.filter(|seconds| !(1..=HOLD_SECONDS_MAX).contains(seconds)) {
         Some(seconds) => Err(InvalidValue(format!("hold_seconds: expected 1 to {HOLD_SECONDS_MAX}, got {seconds}"))),
@@ -319,6 +323,7 @@ impl BasketAction {
                 Err(InvalidValue("send lines, hold_seconds or both".into()))
             }
             Self::Change { lines, hold_seconds } => {
+                // Only holds can be changed, so `true` checks the lines as those of a hold.
                 lines.iter().try_for_each(|lines| validate_lines(lines, true)).and(validate_seconds(*hold_seconds))
             }
             Self::Return { lines: Some(lines), .. } => {
@@ -370,6 +375,7 @@ pub enum Sellers {
 
 impl fmt::Display for Sellers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A formatter is a serde serializer, so this writes the same lower-case name as JSON has.
         self.serialize(f)
     }
 }
@@ -400,7 +406,7 @@ pub enum ListingChange {
     List {
         price: Cents,
         quantity: u64,
-        /// Sells that exceed it are rejected.
+        /// A sell that would raise the units on hand above this number is rejected.
         max_quantity: Option<u64>,
         sellers: Sellers,
         max_per_account: Option<u64>,
@@ -448,6 +454,7 @@ pub enum QuantityChange {
         on_hand: u64,
         since: Option<Since>,
     },
+    /// Removes this many units. It is rejected if fewer are on hand.
     Lower(u64),
 }
 

@@ -78,7 +78,8 @@ impl Order {
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
 ///
-/// It has a small, fixed size, because any trade can name any key of its client, and apply then reads the outcome.
+/// An outcome has a small, fixed size. Any trade can name any earlier key of its client, and apply then reads that
+/// key's outcome, so a large one would make a small request expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The trade or the return became the order with this number.

@@ -21,7 +21,7 @@ pub const NEWEST: ClusterVersion = 1;
 /// `members` has the newest version that each member supports, or `None` for a member that does not respond. Such a
 /// member prevents the raise, because it may run an old program that cannot apply newer entries.
 pub fn next(current: ClusterVersion, members: &[Option<ClusterVersion>]) -> Option<ClusterVersion> {
-    // `None` sorts before every version.
+    // `None` sorts before every version, so one member that does not respond makes this return `None`.
     let common = members.iter().copied().min()??;
     if common > current { Some(common) } else { None }
 }

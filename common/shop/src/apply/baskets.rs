@@ -38,7 +38,8 @@ struct Draft<'a> {
     account: Option<&'a AccountId>,
     /// The balances after each accepted step.
     steps: Vec<Balances>,
-    /// The last step of each stock. If each line started from the stored balances, two could take the same units.
+    /// For each stock, the index in `steps` of its newest balances. The next line of that stock starts from there. If
+    /// each line started from the stored balances, two lines could take the same units.
     last_steps: BTreeMap<StockName, usize>,
     /// The rejected lines, by their index. The draft goes on after a rejection, so that the client learns of all
     /// failing lines at once. A rejected line has no effect on later lines.
@@ -194,13 +195,15 @@ impl<S: Store> Applier<'_, S> {
         }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
         check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
-        // The deadline counts, not the sweep. This is the only rejection that changes something: if the hold stayed open,
-        // a leader with a slower clock could confirm it after its client was told that it has expired.
+        // A hold past its deadline is ended here, even if no periodic sweep has reached it yet. The request is then
+        // rejected below, and this is the only rejection that changes something. If the hold stayed open, a leader with
+        // a slower clock could confirm it after its client was told that it has expired.
         if self.state.holds.is_expired(basket.id, self.time) {
             self.release(None, &mut basket, BasketState::Expired)?;
         }
         match (basket.state, &request.action) {
-            // Also if it is confirmed already: a success must mean that the customer has got what they paid for.
+            // The client has named a total, and the basket has another. This is rejected even if the basket is
+            // confirmed already: a success must mean that the customer has got what they paid for.
             (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total: Some(paid) })
                 if *paid != basket.total() =>
             {
@@ -219,7 +222,8 @@ impl<S: Store> Applier<'_, S> {
             (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
                 return self.return_basket(key, &basket, lines.as_deref(), *restock);
             }
-            // A second request with another key, such as a payment notification that arrives twice.
+            // The basket is in the requested state already, so the request succeeds and changes nothing. An example is
+            // a payment notification that arrives twice, with different keys.
             (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
             }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
@@ -251,7 +255,7 @@ impl<S: Store> Applier<'_, S> {
         for (index, line) in basket.lines.iter().enumerate() {
             draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
-        // The rejection is stored for ever, and a client can cause another with each new key. So limit its size.
+        // A rejection is stored for ever, and each new key can cause another. So keep only the first rejected lines.
         draft.rejected.truncate(BASKET_LINES_USUAL.into());
         let steps = draft.finish::<S::Error>()?;
         self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
@@ -320,7 +324,7 @@ impl<S: Store> Applier<'_, S> {
             self.put_hold(basket);
         }
         let mut changes = UnitChange::of_hold(&before, &basket.lines);
-        // Events stay for ever. A short request that only moves the deadline must not store all lines once more.
+        // Events stay for ever, so this one lists only the stocks whose held units have changed.
         changes.retain(|change| change.held != 0);
         self.put_hold_event(EventType::HoldChanged, Some(key), basket, changes);
         self.put_row(rows::numbered(BASKET, basket.id), basket);
@@ -333,6 +337,8 @@ impl<S: Store> Applier<'_, S> {
     /// Only additional units are checked against the rules of their stock; units that the hold has already stay
     /// reserved. A wanted line becomes several lines if its units have different prices.
     fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<ChangedHold, Failure<S::Error>> {
+        // `unused` counts the units of each old line that no new line takes over. `kept` has the units that each new
+        // line takes over, as pairs of a quantity and a price.
         let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
         let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
         let part = |units| Quantity::new(units).expect("a part of a line");
@@ -351,6 +357,7 @@ impl<S: Store> Applier<'_, S> {
                     draft.step(self, index, line.name, |before| hold(before).map_err(|it| with_kept(it, kept)))?;
                 parts.extend(after.map(|after| (missing, line.price.unwrap_or(after.stock.price))));
             }
+            // Neighbouring parts with the same price (`.1`) become one line.
             for same in parts.chunk_by(|one, other| one.1 == other.1) {
                 let quantity = part(same.iter().map(|(units, _)| units).sum());
                 lines.push(PricedLine {
@@ -362,6 +369,7 @@ impl<S: Store> Applier<'_, S> {
                 });
             }
         }
+        // Release the units that no new line has taken over. That cannot be rejected, so the line index 0 is unused.
         for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
             draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, part(units))))?;
         }
@@ -419,7 +427,7 @@ impl<S: Store> Applier<'_, S> {
                         Ok(after)
                     })?;
                 }
-                // The client has asked for whatever is left.
+                // The client has asked for whatever is left, so a line with nothing to return is skipped.
                 Err(_) if lines.is_none() => {}
                 Err(rejection) => draft.rejected.push((index, rejection)),
             }
@@ -467,6 +475,7 @@ pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket:
             .is_ok()
     };
     let Some(basket) = basket.filter(is_own) else { return Some(Decision::NoSpace) };
+    // A confirmation fails, and so ends no hold, if a stock has fewer units on hand than the hold has reserved.
     let exists = |units: &UnitChange| state.stocks[&units.name].on_hand.cast_signed() >= units.held;
     match (basket.state, &request.action) {
         (_, BasketAction::Confirm { total: Some(paid) }) if *paid != basket.total() => Some(Decision::NoSpace),
@@ -495,7 +504,7 @@ fn keep_units(
     wanted: &[Line],
     current_price: impl Fn(&StockName) -> Cents,
 ) -> Vec<Vec<(u64, Cents)>> {
-    // The held lines of each stock, the earliest first.
+    // The indexes of each stock's held lines, earliest first: all of them, and those whose price no manager has set.
     let mut all = BTreeMap::<StockName, VecDeque<usize>>::new();
     let mut at_reserved_prices = all.clone();
     for (index, line) in held.iter().enumerate() {
@@ -506,6 +515,7 @@ fn keep_units(
     }
     let mut missing: Vec<u64> = wanted.iter().map(|line| line.quantity.get()).collect();
     let mut kept = vec![Vec::new(); wanted.len()];
+    // Moves units from the held lines in `offers` to the wanted line `index`, until that line has enough.
     let mut take = |index: usize, offers: &mut VecDeque<usize>| {
         while missing[index] > 0
             && let Some(&offer) = offers.front()

@@ -26,15 +26,15 @@ pub struct Hold {
     pub made: Timestamp,
     pub expires: Timestamp,
     pub account: Option<AccountId>,
-    /// The name of the token that made it.
+    /// The name of the token that made the hold, or `None` if the request had no token.
     pub token: Option<String>,
 }
 
 impl Hold {
     /// Whether the hold must end at `now`: its deadline has passed, or it was made implausibly far in the future.
     fn is_expired(&self, now: Timestamp) -> bool {
-        // A hold from the future shows that a clock was wrong, then or now. Nobody knows how old it really is, and waiting
-        // for its deadline could block its units for a year. Ending it is always safe.
+        // A hold that was made in the future shows that a clock was wrong, then or now. Waiting for its deadline could
+        // block its units for a year, so it counts as expired. Ending a hold early is always safe.
         now >= self.expires || self.made > now.plus(CLOCK_SKEW_MAX)
     }
 }
@@ -52,6 +52,7 @@ pub struct Holds {
 }
 
 impl Holds {
+    /// The number of open holds.
     pub fn count(&self) -> usize {
         self.by_id.len()
     }
@@ -60,6 +61,7 @@ impl Holds {
     /// gets at most seven eighths of the room that the other tokens have left (ADR 0015).
     pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
         let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
+        // With less than seven times the free room, the token has less than 7/8 of its own and the free room together.
         own < 7 * HOLDS_MAX.saturating_sub(self.count())
     }
 
@@ -95,6 +97,8 @@ impl Holds {
 
     /// The id of an open hold that has expired, if there is one.
     pub fn next_expired(&self, now: Timestamp) -> Option<u64> {
+        // Two holds are enough to check: the one with the earliest deadline, and the one with the latest start, because
+        // a hold that was made too far in the future also counts as expired.
         let candidates = self.by_deadline.first().into_iter().chain(self.by_start.last());
         candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
     }

@@ -64,6 +64,7 @@ impl Store for MemoryStore {
     }
 }
 
+/// Decodes a record that a lookup has found. Returns `None` if the lookup has found nothing.
 fn decoded<T: DeserializeOwned>(record: Option<&Vec<u8>>) -> Result<Option<T>, Damaged> {
     let value = record.map(|record| codec::decode(record)).transpose();
     value.map_err(|error: DecodeError| Damaged(error.to_string()))

@@ -196,9 +196,11 @@ pub struct Applier<'a, S> {
     pub changes: Changes,
     /// The log index of the current entry.
     index: u64,
-    /// The time of the current entry.
+    /// The time that the leader has written into the current entry. It is used in place of a clock.
     time: Timestamp,
-    /// The stocks that the current entry has changed so far, as they were before it.
+    /// The old values of the stocks that the current log entry has changed so far: each name maps to the stock as it
+    /// was before this entry, or to `None` if this entry has listed it for the first time. The new values are in
+    /// `state`.
     changed: HashMap<StockName, Option<Stock>, RandomState>,
 }
 
@@ -222,9 +224,11 @@ impl<'a, S: Store> Applier<'a, S> {
         self.index = index;
         self.time = command.time;
         let previous_event = self.state.progress().events;
-        // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
+        // An entry that was proposed while the cluster version was being raised still names the old version. Take the
+        // maximum, so that such an entry does not lower the version again.
         self.state.version = self.state.version.max(command.version);
-        // Sweeps have entries of their own, so that no trade has to wait for more than one of them.
+        // A command without operations is a sweep, which ends expired holds. Sweeps have log entries of their own, so
+        // that no trade has to wait for more than one of them.
         if command.operations.is_empty() {
             self.sweep(command.time)?;
         }
@@ -239,6 +243,7 @@ impl<'a, S: Store> Applier<'a, S> {
         for ((operation, key), stored) in command.operations.iter().zip(keys.iter().zip(hashes)).zip(stored) {
             decisions.push(self.decide_once(operation, key, stored)?);
         }
+        // Report each changed stock once, however many operations have changed it, and update the checksum.
         let mut changed = Vec::with_capacity(self.changed.len());
         for (name, before) in sorted(&self.changed) {
             let stock = self.state.stocks[name];
@@ -260,6 +265,7 @@ impl<'a, S: Store> Applier<'a, S> {
             return;
         }
         let peak = self.state.time_peak;
+        // True if the event before this entry has the highest time so far, so that times were not stepping back.
         let was_rising = peak.event == previous_event;
         if now.millis > peak.millis || (now.millis == peak.millis && was_rising) {
             self.state.time_peak = now;
@@ -278,7 +284,7 @@ impl<'a, S: Store> Applier<'a, S> {
         (key, hash): (&IdempotencyKey, KeyHash),
         stored: Option<StoredOutcome>,
     ) -> Result<Decision, S::Error> {
-        // The store lacks the newest outcomes, such as those of earlier operations in this entry.
+        // Look first at the outcomes that are not written yet, such as those of earlier operations in this entry.
         let known = self.changes.outcomes.get(&hash).cloned().or(stored);
         match known {
             Some(known) => Ok(known.repeated_by(operation)),
@@ -294,6 +300,7 @@ impl<'a, S: Store> Applier<'a, S> {
                     }
                     Err(Failure::Store(fault)) => return Err(fault),
                 };
+                // A decision without an outcome asks for a retry with the same key, so the key must stay unused.
                 let Some(outcome) = decision.outcome() else { return Ok(decision) };
                 let fingerprint = operation.fingerprint();
                 self.changes.outcomes.insert(hash, StoredOutcome { fingerprint, log_index: self.index, outcome });
@@ -329,6 +336,7 @@ impl<'a, S: Store> Applier<'a, S> {
     fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before, self.state.stocks.len(), listing)?;
+        // The event records the difference: how many units this change has added (or removed, if negative).
         let on_hand = stock.on_hand.cast_signed() - before.map_or(0, |stock| stock.on_hand).cast_signed();
         self.put_stock(stock);
         let event = self.next_event(
@@ -393,6 +401,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
+    /// Encodes `value`, and queues it to be written under `key`. Later reads of this applier see it at once.
     fn put_row(&mut self, key: Vec<u8>, value: &impl Serialize) {
         self.changes.rows.insert(key, Some(codec::encode(value)));
     }
@@ -435,7 +444,7 @@ impl<'a, S: Store> Applier<'a, S> {
         let previous_version = current.as_ref().map_or(0, |current| current.version);
         assert_eq!(stock.version, previous_version + 1, "each change raises the version by one");
         assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
-        // The catalog and the checksum need the stock from before the entry, and the one from after it.
+        // At the first change of a stock in this entry, remember its old value. The catalog and the checksum need it.
         self.changed.entry(stock.name).or_insert_with(|| current.as_deref().copied());
         match current {
             Some(current) => *current = stock,

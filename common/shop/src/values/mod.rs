@@ -68,6 +68,7 @@ impl IdempotencyKey {
         Ok(Self(text.into()))
     }
 
+    /// Whether a client may send `text` as a key: 1 to 255 printable ASCII characters.
     fn is_valid(text: &str) -> bool {
         // Unlike `all`, this loop has no early exit, so the compiler checks many bytes at once.
         let is_printable = text.as_bytes().iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
@@ -95,12 +96,14 @@ impl IdempotencyKey {
     /// and paths do neither. All these spellings must name the same trade.
     #[must_use]
     pub fn normalized(&self) -> Self {
+        // `scope` is the token's name with its separator, or empty. Only `sent`, the client's part, is normalized.
         let (scope, sent) = self.0.split_at(self.0.find(SCOPE_END).map_or(0, |end| end + 1));
         if !sent.starts_with([' ', '"']) && !sent.ends_with(' ') {
             return self.clone();
         }
         let mut key = sent.trim().to_owned();
-        // Repeated, so that the key which an order shows names that order when it is sent again.
+        // Remove all layers of quotes. An order shows the normalized key, and that must not change when it is sent
+        // again.
         while let Some(inner) = unquote(&key).filter(|inner| !inner.trim().is_empty()) {
             inner.trim().clone_into(&mut key);
         }
@@ -113,10 +116,11 @@ impl IdempotencyKey {
     /// Also for what libraries and proxies make of a key: one with parameters (`"k";v=1`, RFC 8941), and two headers
     /// joined into a list (`"k", "k"` or `k, k`). Taken as text, they would be new keys.
     pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
-        // Most keys have neither quotes nor commas, and so cannot be any of these.
+        // A key without quotes and commas is neither a list nor has parameters. Overlong text is invalid anyway.
         if text.len() > 2 * KEY_BYTES_MAX + 2 || (!text.contains('"') && !text.contains(',')) {
             return Self::new(text);
         }
+        // `goes_on`: a complete quoted string is followed by `;` or `,`. `is_repeated`: a list repeats one key.
         let is_item = |end: usize| unquote(text[..end].trim_end()).is_some();
         let goes_on = text.match_indices([';', ',']).any(|(end, _)| is_item(end));
         let parts: Vec<&str> = text.split(',').map(|part| part.trim().trim_matches('"')).collect();
@@ -189,6 +193,7 @@ impl Reference {
         Ok(Self(text.into()))
     }
 
+    /// Parses the text from a stored record, by the same rules as input from a client.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }
@@ -313,7 +318,8 @@ impl FromStr for Timestamp {
 
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // `collect_str` would check each digit and separator for escapes on its own.
+        // JSON gets RFC 3339 text, and records get milliseconds. A `String` is faster here than `collect_str`, which
+        // would check each digit and separator for escapes on its own.
         if serializer.is_human_readable() {
             serializer.serialize_str(&self.to_string())
         } else {
@@ -409,7 +415,7 @@ impl fmt::Display for Cents {
 impl Serialize for Cents {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            // Raw text, because a float would lose trailing zeros (`42.00`).
+            // JSON gets the digits as a raw number, because a float would lose trailing zeros (`42.00`).
             let number = RawValue::from_string(self.to_string()).map_err(ser::Error::custom)?;
             number.serialize(serializer)
         } else {

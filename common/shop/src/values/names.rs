@@ -30,7 +30,7 @@ impl StockName {
         if !(1..=STOCK_NAME_BYTES_MAX).contains(&text.len()) || is_padded || !text.bytes().all(allowed) {
             return Err(InvalidValue("stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&".into()));
         }
-        // Proxies such as nginx decode a path and reject it if it climbs above the root.
+        // Names appear in URL paths. Proxies such as nginx reject a path that climbs above the root, so forbid `../`.
         if text.as_bytes().windows(3).any(|part| part == b"../") {
             return Err(InvalidValue("stock name must not contain '../'".into()));
         }
@@ -39,6 +39,7 @@ impl StockName {
         Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 64"), bytes })
     }
 
+    /// Parses the text from a stored record, by the same rules as input from a client.
     pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }
@@ -77,8 +78,8 @@ impl PartialOrd for StockName {
 impl Ord for StockName {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // The order of the text. Apply compares names all the time, and nearly all differ in their first 16 bytes, which
-        // are compared as one integer.
+        // Names sort like their text. Apply compares names all the time, and nearly all differ in their first 16 bytes.
+        // So those bytes are compared first as one integer, and the whole text only if they are equal.
         let start = |name: &Self| u128::from_be_bytes(*name.bytes.first_chunk().expect("there are 64 bytes"));
         start(self).cmp(&start(other)).then_with(|| self.as_bytes().cmp(other.as_bytes()))
     }
@@ -91,20 +92,22 @@ pub struct AccountId(Arc<str>);
 
 impl AccountId {
     pub fn new(text: &str) -> Result<Self, InvalidValue> {
-        // HTTP clients remove `.` and `..` from paths, so nobody could read such an account.
+        // An id needs a letter or a digit. Ids appear in URL paths, and HTTP clients remove `.` and `..` from paths, so
+        // nobody could read an account with such an id.
         let has_word = text.bytes().any(|b| b.is_ascii_alphanumeric());
         if text.len() > ACCOUNT_BYTES_MAX || !has_word || !text.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(InvalidValue(
                 "account must be 1 to 64 visible ASCII characters, with a letter or a digit".into(),
             ));
         }
-        // Proxies would reject the path of its positions, as for a stock.
+        // Proxies such as nginx reject a path that climbs above the root, so an id with `../` could not be read either.
         if text.contains("../") {
             return Err(InvalidValue("account must not contain '../'".into()));
         }
         Ok(Self(text.into()))
     }
 
+    /// Parses the text from a stored record, by the same rules as input from a client.
     pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }

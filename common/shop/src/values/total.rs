@@ -24,6 +24,7 @@ impl Serialize for Total {
         if !serializer.is_human_readable() {
             return self.0.serialize(serializer);
         }
+        // JSON gets the digits as a raw number, because a float would round large sums.
         RawValue::from_string(self.to_string()).map_err(ser::Error::custom)?.serialize(serializer)
     }
 }
@@ -36,6 +37,7 @@ impl<'de> Deserialize<'de> for Total {
         }
         let text = Box::<RawValue>::deserialize(deserializer)?;
         let (whole, decimals) = text.get().split_once('.').unwrap_or((text.get(), ""));
+        // Pad the decimals to two digits and drop the point, which gives cents: `47.9` becomes 4790.
         match format!("{whole}{decimals:0<2}").parse() {
             Ok(cents) if decimals.len() <= 2 => Ok(Self(cents)),
             _ => Err(de::Error::custom(format_args!("expected an amount with two decimals, got {text}"))),
