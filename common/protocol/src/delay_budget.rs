@@ -56,6 +56,7 @@ struct Debt {
 }
 
 impl Debt {
+    /// Adds a delay to the debt. Paying it off takes `PAYOFF_FACTOR` times as long as the delay itself.
     fn add(&mut self, delay: Duration, now: MonotonicTime) {
         self.paid_at = self.paid_at.max(now).plus(delay * PAYOFF_FACTOR);
     }
@@ -94,6 +95,7 @@ pub struct DelayBudget {
 }
 
 impl DelayBudget {
+    /// Creates the budget of a holder that has caused no delay so far.
     pub fn new(leases: LeaseConfig, now: MonotonicTime) -> Self {
         let (total, recent) = Default::default();
         Self { leases, total, recent, suspension: None, asked_at: now, ticked_at: now, running_since: now }
@@ -113,12 +115,15 @@ impl DelayBudget {
         self.tick(now);
         let took = self.excess(holder, took, now);
         let waited = self.excess(holder, waited, now);
+        // `burst` is the debt that a holder may have without being suspended. `is_first` is true if the holder was
+        // within that before this delay, so that this may be a single failure.
         let burst = self.leases.ttl() / BURST_TTL_DIVISOR;
         let is_first = self.total.time_above(burst, now).is_zero();
         self.total.add(waited, now);
         // Trades do not wait for a suspended holder, so count how long they would have waited. Giving it a lease to
         // find out would cost another pause.
         self.recent.add(if self.is_suspended() { took } else { waited }, now);
+        // The recent delays are still within the allowance.
         if self.recent.time_above(burst, now).is_zero() {
             return;
         }
@@ -126,6 +131,7 @@ impl DelayBudget {
         // Any process can fail once, so a first suspension is short. A later one lasts until most of the debt is paid.
         let shortest = self.leases.ttl() * SUSPENSION_TTLS_MIN;
         self.suspension = Some(match self.suspension {
+            // The holder is suspended already and is late again, so its suspension starts over.
             Some(current) => Suspension { since: now, ..current },
             None => {
                 let owed =
@@ -135,15 +141,17 @@ impl DelayBudget {
         });
     }
 
-    /// The part of a delay for which the holder is to blame.
+    /// Returns the part of `delay` for which the holder is to blame. That is zero if the delay is within the holder's
+    /// tolerance, and otherwise all of it beyond the usual time of a step.
     fn excess(&self, holder: Holder, delay: Duration, now: MonotonicTime) -> Duration {
-        // What came before the end of the granter's last stall may be the granter's own delay.
+        // Count only the time since the granter's last stall, because the granter itself may have caused the rest.
         let delay = delay.min(now.since(self.running_since));
         let tolerance = if holder.is_far() {
-            // A distant holder is late every time, so any room for it would slow down every trade.
+            // A distant holder gets no extra tolerance. It is late every time, so it would slow down every trade.
             holder.usual
         } else {
-            // Load makes single acknowledgements of a near holder late. The limit keeps that far below a whole lease.
+            // Under load, single acknowledgements of a nearby holder are late, so it gets extra tolerance. `limit`
+            // keeps that tolerance far below a whole lease.
             let under_load = holder.usual * LOAD_FACTOR;
             let limit = self.leases.ttl() / LOAD_TTL_DIVISOR;
             holder.usual + JITTER + under_load.min(limit)
@@ -156,10 +164,12 @@ impl DelayBudget {
     pub fn admits(&mut self, holder: Holder, now: MonotonicTime) -> bool {
         let late = now.since(self.asked_at).saturating_sub(self.leases.renew_every());
         self.asked_at = now;
-        // Requests are sent at fixed intervals, so a late one shows that the holder was frozen or cut off.
+        // Requests are sent at fixed intervals, so a late one shows that the holder was frozen or cut off. No trade has
+        // waited for it (hence zero), but for a suspended holder it can restart the suspension.
         self.charge(holder, late, Duration::ZERO, now);
         let Some(suspension) = self.suspension else { return true };
-        // After a single crash, the new process is not to blame. In a crash loop, it is.
+        // A holder that has restarted after a single failure is forgiven at once, because the new process is not to
+        // blame. One that keeps crashing must wait for the end of its suspension.
         let is_first_restart = suspension.is_first && holder.incarnation != suspension.incarnation;
         let is_over = now.since(suspension.since) >= suspension.length;
         if (is_over || is_first_restart) && !holder.is_far() {
@@ -169,6 +179,7 @@ impl DelayBudget {
         !self.is_suspended()
     }
 
+    /// Whether the holder currently gets no lease, because it has delayed trades.
     pub fn is_suspended(&self) -> bool {
         self.suspension.is_some()
     }

@@ -275,6 +275,7 @@ impl ApiError {
         }
     }
 
+    /// Creates an `invalid_request` error (HTTP 400).
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidRequest, message)
     }
@@ -290,6 +291,7 @@ impl ApiError {
         Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
     }
 
+    /// Sets whether the failed request may have taken effect.
     #[must_use]
     pub fn with_outcome(mut self, outcome: CommitStatus) -> Self {
         self.outcome = Some(outcome);
@@ -305,8 +307,8 @@ impl ApiError {
     #[must_use]
     pub fn undecided(mut self, may_be_retry: bool) -> Self {
         if may_be_retry {
-            // People read only the message, and the legacy form has nothing else. An error whose outcome was unknown
-            // before has said this already.
+            // Put the advice into the message too, because people read only that, and the legacy form has nothing else.
+            // If the outcome was unknown before, the message has such advice already.
             let is_temporary = self.kind.retry_after_secs().is_some() || self.kind == ErrorKind::NoSpace;
             if is_temporary && self.outcome != Some(CommitStatus::Unknown) {
                 self.message += " (repeat it only with the same idempotency key)";
@@ -317,6 +319,7 @@ impl ApiError {
         self
     }
 
+    /// Names the leader that the responding replica knows, so that the caller can try there.
     #[must_use]
     pub fn with_leader(mut self, leader: Option<ReplicaId>) -> Self {
         self.leader = leader;
@@ -330,6 +333,7 @@ impl ApiError {
     }
 }
 
+/// Builds the client's error for a rejection, with the available quantity or the current price as its own field.
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
         let mut error = Self::new(rejection.into(), rejection.to_string()).with_outcome(CommitStatus::NotApplied);
@@ -376,6 +380,7 @@ impl From<Rejection> for ErrorKind {
     }
 }
 
+/// Builds the error `basket_rejected`, with one entry in `lines` for each line that has failed.
 impl From<RejectedLines> for ApiError {
     fn from(RejectedLines(lines): RejectedLines) -> Self {
         let message = match &lines[..] {

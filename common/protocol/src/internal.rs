@@ -205,12 +205,15 @@ pub enum ReplicaToCatalog {
         asked_at: Duration,
         grant: LeaseGrant,
     },
-    /// The stocks that have changed. `commit_time` is how long recent commits took; the catalog compares the delays of
-    /// frontends with it, to find those that slow down trades.
+    /// Tells the catalog the new values of the stocks that recent log entries have changed. The catalog stores them,
+    /// makes them visible to lookups, and replies with `CatalogToReplica::Published`.
     Batch {
         batch: PublishBatch,
+        /// How long recent commits took at the leader. Trades take that long anyway, so the catalog blames a frontend
+        /// for slowing them down only if its acknowledgements take longer.
         commit_time: Duration,
     },
+    /// Replaces all stocks in the catalog's copy. The catalog replies as it does to a batch.
     Inventory(InventorySnapshot),
     /// Tells the catalog to empty its copy, which does not match the leader's log (lease rule R11). The catalog replies
     /// as it does to a batch.
@@ -276,7 +279,8 @@ pub struct CacheHello {
 
 impl Protocol for CacheHello {
     const PATH: &str = "/link";
-    // A name is stored with its length, and the rest of the frame is short.
+    // The largest frame is an acknowledgement with all its names. Each name takes one more byte for its length, and
+    // 2,048 bytes cover the rest of the frame.
     const UP_BYTES_MAX: usize = PREFETCHES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 2_048;
     type Up = FrontendToCatalog;
     type Down = CatalogToFrontend;
@@ -308,6 +312,7 @@ pub enum CatalogToFrontend {
         lease: Option<Duration>,
         serving: Serving,
     },
+    /// The frontend must drop these stocks from its cache, and then acknowledge that.
     Invalidate(InvalidatedStocks),
     /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
     Fetched(Vec<Reading<Option<Stock>>>),
@@ -348,7 +353,7 @@ impl<T> Reading<T> {
     /// client that accepts an old value.
     pub fn check_has_stocks(&self) -> Result<(), ApiError> {
         if self.index == 0 {
-            // An empty copy would report every stock as not found.
+            // Log index 0 means that the copy is empty. Answering from it would report every stock as not found.
             return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
         }
         Ok(())

@@ -4,11 +4,15 @@
 pub const MESSAGE_BYTES_MAX: usize = 1_000;
 /// The largest number of trades in one `POST /orders/batch`, and in one log entry.
 pub const BATCH_TRADES_MAX: usize = 8_192;
+/// The maximum number of orders in one page.
 pub const PAGE_ORDERS_MAX: usize = 1_000;
 /// The largest number of orders that all queries in one request to the leader may return together.
 pub const READS_ORDERS_MAX: usize = 1_024;
+/// The number of orders in a page if the request gives no limit.
 pub const PAGE_ORDERS_DEFAULT: usize = 100;
+/// The maximum number of stocks in one page.
 pub const PAGE_STOCKS_MAX: usize = 1_000;
+/// The number of stocks in a page if the request gives no limit.
 pub const PAGE_STOCKS_DEFAULT: usize = 100;
 pub const TRADE_BODY_BYTES_MAX: usize = 16 * 1024;
 /// The largest body of `POST /orders/batch`. It fits a batch in which every trade has the longest key, name and

@@ -161,6 +161,7 @@ pub struct QueryResult(bytes::Bytes);
 pub trait TypedQuery: Clone + Into<Query> {
     type Output: Serialize + DeserializeOwned;
 
+    /// Encodes the output of this query for the leader's reply.
     fn encode_output(&self, output: &Self::Output) -> QueryResult {
         QueryResult(codec::encode(output).into())
     }
@@ -222,6 +223,7 @@ impl Query {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
             Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
+            // A search by both stock and account may skip many orders, so it gets a request to itself.
             Self::Find(FindOrders { name: Some(_), account, .. }) if *account != AccountFilter::Any => READS_ORDERS_MAX,
             Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
             // Any number of stocks may have changed, so this query gets a request to itself.

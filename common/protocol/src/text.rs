@@ -20,7 +20,7 @@ pub fn url_encoded(text: &str) -> impl Display {
 /// The text as one word for a shell, in quotes if it needs them.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@%+,".contains(letter);
-    // zsh replaces `=name` with the path of that program.
+    // A word that begins with `=` needs quotes too, because zsh replaces `=name` with the path of that program.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
         return text.to_owned();
     }
@@ -92,6 +92,7 @@ pub fn command_parts(listing: &Listing) -> (String, String) {
         ListingChange::Update(update) => ("set", None, arguments(&update)),
     };
     let words = shell_word(listing.name.as_str()) + &values.unwrap_or_default();
+    // A name that begins with `-` would be taken for a flag, so it goes last, after `--`.
     if listing.name.as_str().starts_with('-') {
         (format!("stocks {verb}"), format!("{flags} -- {words}"))
     } else {

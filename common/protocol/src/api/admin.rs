@@ -168,6 +168,7 @@ pub enum ListingRequest {
 }
 
 impl From<&Listing> for ListingRequest {
+    /// Builds the JSON body with which a client asks for this change of a stock.
     fn from(listing: &Listing) -> Self {
         let Listing { key, name, change, reference } = listing.clone();
         let key = Some(key);
@@ -194,6 +195,7 @@ impl From<&Listing> for ListingRequest {
                 open,
                 version,
             }) => {
+                // Lowering a stock is an action of its own in JSON. Every other update is the action `set`.
                 let (quantity, on_hand, since) = match quantity {
                     Some(QuantityChange::Lower(quantity)) => {
                         return Self::Lower { key, reference, name, quantity, version };

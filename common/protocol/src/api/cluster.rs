@@ -304,6 +304,7 @@ pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// Whether an operator has restored or recovered `cluster` after `other` was created.
 pub fn is_restored_after(cluster: &str, other: &str) -> bool {
+    // If both were restored, the ids are compared as text: that of the later restore sorts last.
     cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
 }
 

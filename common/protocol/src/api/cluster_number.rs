@@ -49,7 +49,7 @@ impl FromStr for ClusterNumber {
             Some((number, cluster)) => (number, Some(cluster)),
             None => (text, None),
         };
-        // `u64::parse` accepts a leading '+'.
+        // Check the digits here, because `u64::parse` alone would also accept a leading '+'.
         let is_valid = number.bytes().all(|byte| byte.is_ascii_digit()) && cluster.is_none_or(is_cluster_id);
         match number.parse() {
             Ok(number) if is_valid => Ok(Self { number, cluster: cluster.map(Arc::from) }),

@@ -91,6 +91,7 @@ impl ListingBody {
         if action != Action::Set && (on_hand.is_some() || open.is_some()) {
             return Err(ApiError::invalid("only the action 'set' takes on_hand and open"));
         }
+        // The maximums that were given as numbers; a missing field and null both become `None`.
         let max = max_quantity.flatten();
         let max_each = max_per_account.flatten();
         if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
@@ -105,6 +106,7 @@ impl ListingBody {
             (quantity, None) => quantity.map(QuantityChange::Available),
         };
         let values = Update { price, quantity: set, max_quantity, sellers, max_per_account, open, version: None };
+        // Each arm accepts one action with exactly the fields that it takes. The last arm explains any other body.
         match (action, price, quantity, version) {
             (Action::List, Some(price), Some(quantity), None) => {
                 self.name.check_listable()?;
@@ -147,6 +149,7 @@ pub type Decided = (bool, Result<ListingReceipt, ApiError>);
 /// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
     let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
+    // Only an update that names a version (in `version` or in `since`) needs the check of the cluster.
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
         | Update { quantity: Some(QuantityChange::Count { since: Some(_), .. }), .. }),
@@ -160,10 +163,12 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
     }
     let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
     match submit(Listing { change, ..listing.clone() }).await? {
-        // The key already has an outcome, so the original change cannot be applied now. But if it was decided before the
-        // backup, its retry must get the first result.
+        // The key has an outcome already, and the altered request does not match it. This may be the retry of a change
+        // from before the backup, so send the original request to get its first result. That is safe, because a used
+        // key is never executed again.
         (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(listing).await,
-        // The usual message could name the very version that the client has sent.
+        // Replace the usual message. It names the current version, which may be the very number that the client has
+        // sent.
         (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
             let message = format!(
                 "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
@@ -186,6 +191,7 @@ fn listing_answer(name: StockName, decision: Decision) -> Decided {
     (decision.is_replay(), result)
 }
 
+/// The error for a change of a stock whose idempotency key was already used for a different request.
 fn listing_key_reused() -> ApiError {
     let mut error = ApiError::key_reused();
     error.message = "the idempotency key belongs to another request; use a new key for this change".into();

@@ -254,6 +254,7 @@ impl From<Result<TradeReceipt, ApiError>> for BatchResult {
 /// repeats that of an earlier request with the same key.
 pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
     let result = match decision.outcome() {
+        // This may be a retry whose earlier attempt still takes effect, so `true` marks the outcome as unknown.
         None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(true)),
         Some(Outcome::Accepted { number, stock_version }) => {
             Ok(TradeReceipt { transaction_number: number, stock_version })
@@ -308,6 +309,7 @@ pub struct OrderView {
 }
 
 impl From<&ReadOrder> for OrderView {
+    /// Builds the JSON form of an order for a client without a token.
     fn from(order: &ReadOrder) -> Self {
         Self::seen_by(order, None)
     }
@@ -376,7 +378,7 @@ pub enum KeyOutcome {
     },
 }
 
-// The derived form of an untagged enum cannot read the exact total of a basket.
+// Written by hand, because serde's derived code for an untagged enum would lose the exact digits of a basket's total.
 impl<'de> Deserialize<'de> for KeyOutcome {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
@@ -387,6 +389,7 @@ impl<'de> Deserialize<'de> for KeyOutcome {
             number: Option<u64>,
             stock_version: Option<u64>,
         }
+        // Keep the JSON text, and tell the variant by the fields that are present. Anything else must be an order.
         let text = Box::<serde_json::value::RawValue>::deserialize(deserializer)?;
         match serde_json::from_str(text.get()) {
             Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),

@@ -79,7 +79,8 @@ pub struct StockPage {
 impl StockPage {
     /// The lower bound of the names in this page, which follows from `after` and `prefix`.
     pub fn start(&self) -> Bound<StockName> {
-        // If the prefix is not a name, then either all names or none begin with it.
+        // `stem` is the prefix as a name, without trailing spaces. The page starts there, unless `after` is later. A
+        // prefix that is not a valid name matches either all names (if empty) or none, so it needs no bound.
         let stem = StockName::new(self.prefix.trim_end_matches(' ')).ok();
         match stem.filter(|_| self.after < stem) {
             None => self.after.map_or(Bound::Unbounded, Bound::Excluded),
@@ -95,6 +96,7 @@ impl StockPage {
         let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
         let mut rest = matching.filter(|stock| stock.is_listed());
         let data: Vec<StockView> = rest.by_ref().take(self.limit).map(StockView::from).collect();
+        // If another stock follows, the next page begins after the last name of this one.
         StockList { next_after: Some(rest.next().and(data.last()).map(|last| last.name)), data }
     }
 

@@ -75,9 +75,9 @@ pub struct FrontendConfig {
     /// How long to retry a trade before the client gets an error.
     pub trade_deadline_ms: u64,
     pub read_consistency: ReadConsistency,
-    /// Trades and orders to read that can wait at the same time. Each client gets a share.
+    /// The maximum number of trades and order reads that can wait at the same time. Each client gets a share.
     pub queued_trades_max: usize,
-    /// Concurrent client connections; 3,000 if not set.
+    /// The maximum number of client connections at the same time; 3,000 if not set.
     pub connections_max: Option<usize>,
     /// How long a client's connection can be idle before it is closed.
     pub idle_timeout_ms: u64,
@@ -170,6 +170,7 @@ impl LeaseConfig {
         Duration::from_millis(self.ttl_ms)
     }
 
+    /// How often the holder of a lease asks for a new one.
     pub fn renew_every(&self) -> Duration {
         Duration::from_millis(self.renew_ms)
     }
@@ -198,6 +199,7 @@ pub enum LeaderPreference {
 }
 
 impl LeaderPreference {
+    /// Whether the leadership should move to the healthy replica with the highest id.
     pub fn is_highest(self) -> bool {
         self == Self::HighestId
     }
@@ -280,7 +282,7 @@ pub struct AuthConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// From 1, and unique.
+    /// The id of the replica. Ids start at 1, and no two replicas have the same.
     pub id: ReplicaId,
     /// For trades, reads and health checks.
     pub service: Address,
@@ -290,6 +292,7 @@ pub struct ReplicaConfig {
     pub admin: Address,
 }
 
+/// The loopback address 127.0.0.1 with this port.
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
@@ -319,7 +322,7 @@ impl ClusterConfig {
         let mut users: HashMap<Address, String> = HashMap::new();
         for (address, user) in self.addresses() {
             if address.port() == 0 {
-                // The system chooses a free port for each such listener.
+                // With port 0, the system chooses a free port, so several listeners may have this address.
                 continue;
             }
             if let Some(other) = users.insert(address.clone(), user.clone()) {
@@ -402,7 +405,8 @@ pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError 
         }
         message => explain_serde(message, "a table").replace(" field `", " setting `"),
     };
-    // Without its input, the error ends with the name of the setting instead of beginning with an excerpt.
+    // The parser reveals the name of the setting only in its message. With the input removed, that message ends with
+    // "in `NAME`" instead of showing an excerpt of the file, so the name can be cut out.
     error.set_input(None);
     let shown = error.to_string();
     let Some((_, setting)) = shown.trim_end().rsplit_once("\nin `") else {

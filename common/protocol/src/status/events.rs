@@ -157,6 +157,7 @@ impl RaftEvent {
 }
 
 impl EventDetails {
+    /// The category of this event, as in the field `kind` of `RaftEvent`.
     fn kind(&self) -> &'static str {
         match self {
             Self::Started { .. } | Self::SetAside { .. } | Self::Stopping => "process",

@@ -37,7 +37,8 @@ pub struct Gap {
 impl Milestones {
     /// The first milestones at or after `since`, from the events of the new leader.
     pub fn since(since: UnixMs, events: &[RaftEvent]) -> Self {
-        // Event times are rounded down to milliseconds, so an event can appear to precede its cause.
+        // Event times are rounded down to milliseconds, so an event can appear to precede its cause. The search
+        // therefore begins 1 ms before `since`.
         let first = |is_wanted: fn(&RaftEvent) -> bool| {
             let mut found = events.iter().filter(|event| is_wanted(event)).map(|event| event.unix_ms as UnixMs);
             found.find(|at| *at >= since - 1.0)
@@ -52,7 +53,7 @@ impl Milestones {
 
 /// Divides the interruption from `begin` to `end` into its steps. Ignores milestones outside of the interruption.
 pub fn split((begin, end): (UnixMs, UnixMs), milestones: Milestones) -> Gap {
-    // Event times are rounded down, as above.
+    // Event times are rounded down to milliseconds, so a milestone may lie up to 1 ms before `begin`.
     let within = |at: Option<f64>| at.filter(|at| (begin - 1.0..=end).contains(at));
     let between = |from: Option<f64>, to: Option<f64>| Some((to? - from?).max(0.0));
     let [stood, elected, ready] = [milestones.stood, milestones.elected, milestones.ready].map(within);

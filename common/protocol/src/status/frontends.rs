@@ -19,7 +19,8 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     let leader = newest_leader(reports);
     let mut witnesses: Vec<&Health> = healths(reports).collect();
     if let Some(leader) = leader {
-        // A follower that is cut off would blame all frontends, and frontends send nothing to a replica without a vote.
+        // Believe only the leader and the reliable voters. A follower that is cut off would blame all frontends, and
+        // frontends send nothing to a replica without a vote.
         let faulty = unreliable(&witnesses, leader);
         let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
         witnesses.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
@@ -29,8 +30,9 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     let mut found: Vec<_> = addresses.iter().filter_map(|address| seen_by(&witnesses, leader, address)).collect();
     let Some(at_catalog) = at_catalog else { return found };
 
-    // Behind NAT, the catalog knows a frontend by another address than the replicas do. So absence from one list proves
-    // something only if that list has no address of its own.
+    // Now compare the replicas' list of frontends with the catalog's. Behind NAT, the two know a frontend by different
+    // addresses. So a frontend that is missing from one list is reported only if that list has no unmatched address,
+    // which could be the same frontend.
     let only_at_catalog: Vec<_> = at_catalog.iter().filter(|entry| !addresses.contains(&*entry.public)).collect();
     let mut catalog_knows_all = true;
     for frontend in &mut found {
@@ -44,6 +46,7 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
         };
         frontend.problem = frontend.problem.take().or(problem);
     }
+    // A frontend that only the catalog knows reaches no replica, unless the leader has only just started.
     let is_unheard = catalog_knows_all && leader.is_some_and(|leader| is_overdue(leader.uptime_ms));
     for entry in only_at_catalog {
         let problem = entry.link.problem.clone().or(is_unheard.then(|| "reaches no replica".into()));
@@ -67,7 +70,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
         witnesses.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
     let any_is = |state| links.iter().flatten().any(|link| link.state == state);
     if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
-        // It is enough that one replica was told of the shutdown.
+        // No replica has a working link. If any replica was told of a shutdown, the frontend has stopped on purpose.
         let problem = "down, or reaches no replica".to_owned();
         return if any_is(LinkState::Stopped) { None } else { Some(FrontendReport::new(address, Some(problem))) };
     }
@@ -83,7 +86,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
                     problems.push(format!("keeps losing contact with replica {id}"));
                 }
             }
-            // One of the two has just started.
+            // The frontend or the replica has just started, so the missing link is no problem yet.
             None if !is_overdue(known_ms.min(health.uptime_ms)) => {}
             Some(_) | None => {
                 report.unreachable.insert(id);

@@ -106,14 +106,17 @@ impl LogView {
     fn judge(&self, entry: LogPosition) -> Option<EntryState> {
         let committed = self.committed?;
         if entry.index > committed.index {
-            // Terms never fall within a log. So no later leader can have an older term after this committed entry.
+            // The entry lies beyond the committed part. Terms never fall within a log, so an entry with an older term
+            // than the last committed one can never be committed there. Otherwise its fate is still open.
             return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
         }
         // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
         match (self.entry(entry.index), self.purged) {
             (Some(own), _) if own.term == entry.term => Some(EntryState::Committed),
             (Some(_), _) => Some(EntryState::Conflicting),
-            // The leader that wrote the last purged entry had all earlier ones of its own term.
+            // This log has purged the index, so only the last purged entry can decide. If it has the same term, one
+            // leader wrote both entries, and the earlier one is committed too. If it has an older term, the entry
+            // conflicts, because terms never fall within a log.
             (None, Some(purged)) if purged.term == entry.term => Some(EntryState::Committed),
             (None, Some(purged)) if purged.term < entry.term => Some(EntryState::Conflicting),
             (None, _) => Some(EntryState::Unknown),
@@ -150,6 +153,7 @@ impl EntryState {
     /// a log that has purged the index.
     pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
         let findings = logs.into_iter().filter_map(|log| log.judge(entry));
+        // `false` sorts first, so this picks a definite result if there is one. If no log can judge, the entry is open.
         findings.min_by_key(|state| *state == Self::Unknown).unwrap_or(Self::Uncommitted)
     }
 }

@@ -20,12 +20,14 @@ pub(super) fn entries(
     if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
         return Err(ConfigError(format!("--column names several columns for {field}; choose one")));
     }
+    // The column name to look for, for each of `FIELDS`. The first three are the name, the price and the quantity.
     let mut names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut rest = text.as_str();
     let mut line = 1;
-    // Excel's `sep=;` can be skipped, because the header shows the delimiter. A header can also begin with '#', as the
-    // name of a column with row numbers.
+    // Skip the blank lines, comments and Excel's `sep=;` before the header; the header itself shows the delimiter. A
+    // line that begins with '#' is the header if a delimiter follows (a column of row numbers), or if it names the
+    // first three fields.
     while let Some((first, others)) = rest.split_once('\n') {
         let is_blank = first.bytes().all(|byte| DELIMITERS.contains(&byte));
         let cells = first.split(DELIMITERS.map(char::from)).map(simplified);
@@ -40,7 +42,8 @@ pub(super) fn entries(
     let reader = |delimiter| {
         ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(rest.as_bytes())
     };
-    // The right delimiter yields the most known columns. If there are none, the error should list the most columns.
+    // Choose the delimiter that finds the most known columns in the header. In a tie, choose the one that finds the
+    // most columns at all, so that an error message lists them separately.
     let delimiter = DELIMITERS.into_iter().max_by_key(|delimiter| {
         let header = reader(*delimiter).headers().cloned().unwrap_or_default();
         (header.iter().filter(|cell| names.map(simplified).contains(&simplified(cell))).count(), header.len())
@@ -60,7 +63,7 @@ pub(super) fn entries(
     let mut row = StringRecord::new();
     let mut start = 0;
     while reader.read_record(&mut row).map_err(|error| ConfigError(error.to_string()))? {
-        // The reader skips empty lines, so they are counted here.
+        // Work out `at`, the line number of this row. The reader skips empty lines, so they are counted here.
         let consumed = &rest[start..reader.position().byte() as usize];
         let source = consumed.trim_start_matches('\n');
         let at = line + consumed.len() - source.len();
@@ -89,7 +92,7 @@ pub(super) fn entries(
                     name: name.into(),
                     value: trimmed(&row[column]).into(),
                 };
-                // An empty value is a missing one.
+                // An empty cell is treated as if the field were not given.
                 let fields = fields.iter().map(field).filter(|field| !field.value.is_empty()).collect();
                 entries.push(RawStock { line: at, fields });
             }
@@ -102,6 +105,7 @@ pub(super) fn entries(
 /// and take all rows after an unclosed quote as part of one value.
 fn is_quoted_correctly(mut source: &str, row: &StringRecord) -> bool {
     for cell in row {
+        // Write the cell back as CSV, and check that the source has exactly that text. Then skip the delimiter.
         let written = if source.starts_with('"') { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell.into() };
         let Some(rest) = source.strip_prefix(&written) else { return false };
         source = rest.get(1..).unwrap_or_default();
@@ -132,7 +136,8 @@ impl Header {
     /// Fails if a required column is missing, or if a field has several columns.
     fn parse(row: &StringRecord, names: [&str; FIELDS.len()], purpose: Purpose) -> Result<Self, String> {
         let cells: Vec<String> = row.iter().map(simplified).collect();
-        // To ignore a misspelt maximum would list the stocks without their limits.
+        // A column that looks like a misspelt `max_quantity` makes that field required. Ignoring the column would list
+        // the stocks without their limits.
         let resembles_maximum =
             |cell: &String| matches!(cell.as_str(), "max" | "maximum") || (cell.contains("max") && cell.contains('q'));
         let has_stray_maximum =
@@ -143,13 +148,16 @@ impl Header {
             let columns: Vec<usize> = (0..cells.len()).filter(|column| cells[*column] == simplified(name)).collect();
             let is_optional = !purpose.required_fields().contains(&field);
             match columns[..] {
+                // `--column FIELD=` says that the file has no column for this field.
                 _ if is_optional && name.is_empty() => {}
                 [column] => fields.push((field, column)),
+                // An optional field may be absent, unless the user has named a column for it.
                 [] if is_optional && name == field && !(field == "max_quantity" && has_stray_maximum) => {}
                 [] => missing.push(name),
                 _ => return Err(format!("the header has {} columns for {field}; keep one", columns.len())),
             }
         }
+        // A file with nothing but names would change nothing.
         if missing.is_empty() && fields.len() == 1 {
             missing.push("a price, a quantity or a rule");
         }

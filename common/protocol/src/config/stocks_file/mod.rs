@@ -69,6 +69,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// The fields that every stock in the file must have.
     fn required_fields(self) -> &'static [&'static str] {
         match self {
             Self::Add => &["name", "price", "quantity"],
@@ -114,6 +115,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     }
     // Editors on some systems add a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
+    // The file is TOML if its first line after the comments is a table header or assigns a known key. Otherwise CSV.
     let first = text.lines().find(|line| !is_comment(line)).unwrap_or_default().trim();
     let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
     let mut faults = Faults::default();
@@ -127,7 +129,8 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
         let mut notes = numbers::normalize(&mut entries, &mut faults);
         if !ignored.is_empty() {
             notes.push(format!("ignored columns: {}", ignored.join(", ")));
-            // Shops export rows that are no articles: further pictures, or the parent of several variants.
+            // Shops export rows that are not articles, such as further pictures or the parent of several variants.
+            // Those have at most a name, so remove them, and say so in a note.
             let others = entries.extract_if(.., |entry| entry.fields.iter().all(|field| field.name == "name"));
             let lines: Vec<String> = others.map(|entry| entry.line.to_string()).collect();
             if !lines.is_empty() {
@@ -190,6 +193,7 @@ fn is_comment(line: &str) -> bool {
 struct Faults(Vec<(usize, String)>);
 
 impl Faults {
+    /// Records a mistake in this line of the file.
     fn add(&mut self, line: usize, reason: String) {
         self.0.push((line, reason));
     }
@@ -255,6 +259,7 @@ impl RawStock {
         Some(Row { name: name?, values })
     }
 
+    /// Returns the field `name`, or `None` if the file does not give it for this stock.
     fn field(&self, name: &str) -> Option<&Field> {
         self.fields.iter().find(|field| field.name == name)
     }
@@ -291,6 +296,7 @@ fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
 /// Splits a TOML file into stocks that are not validated yet, one for each `[[stock]]` table.
 fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, ConfigError> {
     let document = DeTable::parse(text).map_err(|error| toml_error(text, error))?;
+    // `line` converts a byte position in `text` to a line number, from 1.
     let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();
     let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
     let mut entries = Vec::new();

@@ -11,13 +11,14 @@ const SEPARATORS: [char; 7] = [',', '.', '\'', '’', ' ', '\u{a0}', '\u{202f}']
 /// Rewrites prices and quantities as plain numbers, and returns notes for the user. Anything that is not a number stays
 /// as it is, and fails the validation later.
 pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<String> {
+    // `marks` collects the decimal marks that unambiguous numbers in the file use.
     let mut marks = BTreeSet::new();
     let mut currencies = BTreeSet::new();
     let mut ambiguous = Vec::new();
     for field in entries.iter_mut().flat_map(|entry| &mut entry.fields) {
         let mut text = field.value.as_str();
         if field.name == "name" {
-            // A spreadsheet turns a barcode into 4.00638E+12, which is a valid name.
+            // A spreadsheet turns a barcode into 4.00638E+12. That would pass as a valid name, so it is rejected here.
             if text.contains("E+") && text.parse::<f64>().is_ok() {
                 faults.add(field.line, format!("stock name {} is a rounded number; export it as text", quoted(text)));
             }
@@ -32,6 +33,7 @@ pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<St
             }
             text = text.trim_matches(CURRENCY_SIGNS).trim();
         }
+        // Read the number twice: with a point, and with a comma as its decimal mark.
         match (plain(text, '.'), plain(text, ',')) {
             (Some(point), Some(comma)) if point == comma => field.value = point,
             // "1,250" is 1250 in English and 1.25 in German.
@@ -47,7 +49,8 @@ pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<St
             (None, None) => {}
         }
     }
-    // Only the other numbers in the file decide such a case. The delimiter does not: it varies within each country.
+    // Read the ambiguous numbers with the decimal mark that the other numbers in the file use. If those use both marks
+    // or none, report a fault. The CSV delimiter is no hint, because it varies within each country.
     let mut example = None;
     for (Field { line, value, .. }, point, comma) in ambiguous {
         let number = match (marks.contains(&'.'), marks.contains(&',')) {
@@ -69,6 +72,7 @@ pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<St
 fn plain(text: &str, mark: char) -> Option<String> {
     let (integer, decimals) = text.split_once(mark).unwrap_or((text, ""));
     let groups: Vec<&str> = integer.split(SEPARATORS).collect();
+    // Thousands must be grouped properly: 1 to 3 digits first, then groups of three, all with the same separator.
     if groups.len() > 1 {
         let is_start_valid = (1..=3).contains(&groups[0].len()) && !integer.starts_with('0');
         let separators: BTreeSet<&str> = integer.matches(SEPARATORS).collect();

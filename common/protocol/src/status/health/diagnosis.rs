@@ -71,6 +71,7 @@ struct Replicas<'a> {
 }
 
 impl<'a> Replicas<'a> {
+    /// Sorts the replicas in `reports` into those that respond, those that also vote, and the absent members.
     fn of(reports: &'a [ReplicaReport]) -> Self {
         let main = main_cluster(reports);
         let usable = reports.iter().filter_map(|report| usable_health(report, main).ok());
@@ -88,6 +89,7 @@ impl<'a> Replicas<'a> {
         Self { reports, members: members.len(), responding, voters, absent }
     }
 
+    /// The number of voting members that form a majority.
     fn quorum(&self) -> usize {
         self.members / 2 + 1
     }
@@ -101,7 +103,8 @@ impl<'a> Replicas<'a> {
         is_lost.then_some(expected.as_str())
     }
 
-    /// Whether a quorum remains without the voters that `witness` reports a problem of. `exempt` counts in any case.
+    /// Whether a quorum of voters works, in the view of the replica `witness`. A voter counts unless `witness` reports
+    /// a problem with it. The replica `exempt`, if given, counts even then.
     fn has_quorum_for(&self, witness: &Health, exempt: Option<ReplicaId>) -> bool {
         let counts = |id| exempt == Some(id) || reported(witness, id).is_none();
         self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.quorum()
@@ -110,8 +113,8 @@ impl<'a> Replicas<'a> {
     /// Diagnoses a cluster that lacks a quorum or a ready leader. `leader` is the newest leader, if there is one.
     fn without_ready_leader(&self, leader: Option<&'a Health>) -> Diagnosis<'a> {
         let mut findings = self.absent.clone();
-        // Each replica is named once, if possible with what it knows about itself. Without a ready leader, no other
-        // witness is better than the rest, so the first one is quoted.
+        // Add at most one finding for each replica, preferably what that replica reports about itself. Otherwise quote
+        // the first voter that reports a problem with it; without a ready leader, none is more credible.
         for &health in &self.responding {
             let own = reported(health, health.id);
             findings.extend(if is_voter(health) {
@@ -156,7 +159,8 @@ impl<'a> Replicas<'a> {
         let mut unreliable = unreliable(&self.responding, leader);
         let trading: Vec<&FrontendReport> = frontends.iter().filter(|frontend| frontend.takes_trades).collect();
         for id in self.voters.iter().map(|health| health.id) {
-            // If a replica that no frontend reaches became the leader, it could serve nobody.
+            // A voter that no trading frontend reaches counts as unreliable, because as the leader it could serve
+            // nobody.
             let is_missed = trading.iter().any(|frontend| frontend.unreachable.contains(&id));
             if is_missed && !trading.iter().any(|frontend| frontend.round_trips_ms.contains_key(&id)) {
                 unreliable.entry(id).or_insert(Finding::NoFrontendReaches(id));
@@ -164,7 +168,9 @@ impl<'a> Replicas<'a> {
         }
         let working = self.voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
         findings.extend(unreliable.into_values());
-        // The catalog may know only that it has no lease. While the catalog is connected, the leader knows why.
+        // Prefer the leader's account of a problem with the catalog, because the catalog itself may know only that it
+        // has no lease. But if the catalog reports a problem and is not connected to the leader, use the catalog's
+        // account.
         let link = leader.catalog.as_ref().filter(|link| catalog.is_none() || link.round_trip_micros.is_some());
         findings.extend(link.and_then(|link| link.problem.as_deref()).or(catalog).map(Finding::Catalog));
         for FrontendReport { address, problem, .. } in frontends {
@@ -174,7 +180,7 @@ impl<'a> Replicas<'a> {
             return Diagnosis { verdict: Verdict::NoFrontend { leader }, findings };
         }
         if findings.is_empty() {
-            // These links matter only after a failover, so they are mentioned only if nothing else is wrong.
+            // The catalog's links to followers matter only after a failover, so mention them only if all else is well.
             let is_cut_off = |health: &Health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some());
             let cut_off = self.voters.iter().filter(|health| is_cut_off(health));
             findings.extend(cut_off.map(|health| Finding::CatalogLink(health.id)));
@@ -186,6 +192,7 @@ impl<'a> Replicas<'a> {
         Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare }, findings }
     }
 
+    /// Returns a finding for each voter whose disk needs `SLOW_SYNC_MS` or more for a sync.
     fn slow_disks(&self) -> impl Iterator<Item = Finding<'a>> {
         let slow = self.voters.iter().filter(|health| health.sync_ms >= SLOW_SYNC_MS);
         slow.map(|health| Finding::SlowDisk { id: health.id, sync_ms: health.sync_ms })
@@ -208,6 +215,7 @@ fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a String>) -> Res
 /// Finds the round trips that are much longer than usual. Two replicas are compared with the closest pair of replicas.
 /// The catalog and the frontends usually share the hosts of the replicas, so they are compared with the farthest pair.
 fn long_round_trips<'a>(voters: &[&Health], leader: &Health, frontends: &'a [FrontendReport]) -> Vec<Finding<'a>> {
+    // The round trip of each pair of replicas. Both ends measure it, and the longer value is kept.
     let mut pairs = BTreeMap::new();
     for health in voters {
         for (&other, &ms) in &health.round_trips_ms {

@@ -93,6 +93,7 @@ impl Finding<'_> {
 }
 
 impl Diagnosis<'_> {
+    /// Reduces the diagnosis to one word: healthy, degraded, unavailable or unknown.
     pub(super) fn state(&self) -> ClusterState {
         match self.verdict {
             Verdict::NotChecked | Verdict::Denied => ClusterState::Unknown,

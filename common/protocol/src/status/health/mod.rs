@@ -175,6 +175,7 @@ pub fn newest_leader(reports: &[ReplicaReport]) -> Option<&Health> {
     leader_among(healths(reports))
 }
 
+/// Returns the replica with the highest term among those that call themselves the leader, if there is one.
 fn leader_among<'a>(healths: impl Iterator<Item = &'a Health>) -> Option<&'a Health> {
     healths.filter(|health| health.role == Role::Leader).max_by_key(|health| health.term)
 }
