@@ -201,10 +201,7 @@ pub enum CatalogToReplica {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaToCatalog {
     /// The response to [`CatalogToReplica::Renew`], with its `asked_at`.
-    Granted {
-        asked_at: Duration,
-        grant: LeaseGrant,
-    },
+    Granted { asked_at: Duration, grant: LeaseGrant },
     /// Tells the catalog the new values of the stocks that recent log entries have changed. The catalog stores them,
     /// makes them visible to lookups, and replies with `CatalogToReplica::Published`.
     Batch {
@@ -307,11 +304,7 @@ pub enum FrontendToCatalog {
 pub enum CatalogToFrontend {
     /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`. Without a new lease, an earlier one stays
     /// valid until it expires.
-    Renewed {
-        asked_at: Duration,
-        lease: Option<Duration>,
-        serving: Serving,
-    },
+    Renewed { asked_at: Duration, lease: Option<Duration>, serving: Serving },
     /// The frontend must drop these stocks from its cache, and then acknowledge that.
     Invalidate(InvalidatedStocks),
     /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.

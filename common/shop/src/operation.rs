@@ -450,10 +450,7 @@ pub enum QuantityChange {
     Available(u64),
     /// Sets the units on hand to the result of a count. With `since`, the count was taken at an earlier version of the
     /// stock, and the sales and returns after that version are applied to it.
-    Count {
-        on_hand: u64,
-        since: Option<Since>,
-    },
+    Count { on_hand: u64, since: Option<Since> },
     /// Removes this many units. It is rejected if fewer are on hand.
     Lower(u64),
 }
