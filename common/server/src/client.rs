@@ -68,6 +68,8 @@ impl Caller {
         Connector::default().caller()
     }
 
+    /// Builds a client without a token from `builder`, which must already have the TLS settings of `connector`. Adds
+    /// the timeouts that all our clients share, and turns redirects off.
     fn with(connector: &Connector, builder: reqwest::ClientBuilder) -> Self {
         let client = builder
             .tcp_nodelay(true)
@@ -182,6 +184,7 @@ impl Default for Caller {
     }
 }
 
+/// Sends a request, and parses the body of a successful response as JSON.
 async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A, CallError> {
     let body = send(request).await?.bytes().await?;
     serde_json::from_slice(&body).map_err(|error| CallError::Broken(error.to_string()))
@@ -189,8 +192,8 @@ async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A
 
 /// Sends a request on a connection that closes afterwards. A response with an error status becomes an error.
 async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, CallError> {
-    // After two processes have swapped their addresses, a connection can lead to the wrong one. If a caller that polls
-    // kept it open, the name would never be resolved again.
+    // Ask the server to close the connection, so that the next request resolves the host name again. After two
+    // processes have swapped their addresses, a kept connection could lead to the wrong process forever.
     let response = request.header(header::CONNECTION, "close").send().await?;
     let status = response.status();
     if !status.is_success() {
@@ -225,11 +228,12 @@ impl CallError {
         if let Some(reason) = tls_error(error).filter(|reason| is_connect || rejects_certificate(reason)) {
             Self::Untrusted(reason.clone())
         } else if is_timeout {
-            // Even if there was no connection: "timeout" is more helpful than "refused".
+            // A timeout while connecting is reported as a timeout too, because that is more helpful than "refused".
             Self::Timeout
         } else if is_connect {
             Self::Refused
         } else {
+            // Report the innermost cause, which has the most specific message.
             let mut cause = error;
             while let Some(source) = cause.source() {
                 cause = source;
@@ -264,11 +268,11 @@ fn rejects_certificate(error: &rustls::Error) -> bool {
     )
 }
 
-/// Finds the TLS error among the causes.
+/// Searches `error` and its chain of causes for an error of rustls, and returns the first one.
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        // The source of an I/O error skips the error that it wraps.
+        // The method `source` of an I/O error skips the error that it wraps, so we unwrap I/O errors with `get_ref`.
         let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         let found = error.downcast_ref::<rustls::Error>();
         if let Some(found) = found.or_else(|| wrapped?.downcast_ref()) {

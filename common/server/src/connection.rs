@@ -62,7 +62,8 @@ impl Connection {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        // If the server has rejected our certificate before the request was written, only the task knows that.
+        // hyper may report only that the connection has closed, for example after the server has rejected our
+        // certificate. The task that drives the connection ends with the real cause, so we return that error.
         if (error.is_canceled() || error.is_closed())
             && let Some(task) = self.task.take()
             && let Ok(Err(cause)) = task.await
@@ -82,6 +83,7 @@ impl Connection {
 /// Reads a whole response body. Fails if it is longer than `bytes_max`.
 pub(crate) async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, CallError> {
     let collected = Limited::new(body, bytes_max).collect().await;
+    // The two flags say that a failure here is neither a timeout nor a failure to connect.
     Ok(collected.map_err(|error| CallError::of(&*error, false, false))?.to_bytes())
 }
 
@@ -90,9 +92,10 @@ pub async fn connect(address: &str) -> Result<TcpStream, CallError> {
     let invalid = |error| CallError::Broken(format!("invalid address '{address}': {error}"));
     let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build().map_err(invalid)?;
     let mut connector = HttpConnector::new_with_resolver(Resolver);
-    // Otherwise Nagle's algorithm and delayed acknowledgements together delay small messages by 40 ms.
+    // Send small messages at once. Otherwise Nagle's algorithm and delayed acknowledgements delay them by 40 ms.
     connector.set_nodelay(true);
-    // The addresses of one family share this time. The outer limit also covers the lookup of the name.
+    // The connector divides its timeout among the host's addresses of one family (IPv4 or IPv6). The second timeout,
+    // around the whole call, also covers the DNS lookup.
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let connected = timeout(CONNECT_TIMEOUT, connector.call(uri)).await.map_err(|_| CallError::Timeout)?;
     Ok(connected.map_err(|error| connect_error(&error))?.into_inner())
@@ -105,7 +108,9 @@ fn connect_error(error: &(dyn Error + 'static)) -> CallError {
     match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => CallError::Refused,
         Some(io::ErrorKind::TimedOut) => CallError::Timeout,
-        // An unknown name or an unreachable host says nothing about the process, so that is no refusal.
+        // The flags are `is_timeout` and `is_connect`. With `is_connect`, a TLS error becomes `Untrusted`, but any
+        // other error becomes `Refused`. An unknown name or an unreachable host does not prove that the process is
+        // down, so we classify such an error again without the flag, which yields `Broken`.
         _ => match CallError::of(error, false, true) {
             CallError::Refused => CallError::of(error, false, false),
             other => other,
@@ -118,6 +123,7 @@ impl From<hyper::Error> for CallError {
         if error.is_parse() {
             return Self::Broken("the response is not HTTP; check that both sides have the same [tls]".into());
         }
+        // The two flags say that this is neither a timeout nor a failure to connect.
         Self::of(&error, false, false)
     }
 }

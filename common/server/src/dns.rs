@@ -41,12 +41,16 @@ struct Names {
     fresh_for: Duration,
 }
 
+/// What the cache knows about one host name.
 #[derive(Default)]
 struct CacheEntry {
+    /// The result of the last successful lookup, or `None` if there was none yet.
     answer: Option<Answer>,
+    /// The lookup that is running, or that has finished and whose result is not stored in `answer` yet.
     lookup: Option<Lookup>,
 }
 
+/// The addresses that a lookup has found, and the time at which they arrived.
 #[derive(Clone)]
 struct Answer {
     addresses: Addresses,
@@ -72,6 +76,7 @@ impl Names {
             }
             let lookup = entry.lookup.get_or_insert_with(|| {
                 let answer = look_up(host.to_owned()).map_ok(|addresses| Answer { addresses, at: Instant::now() });
+                // The lookup runs in its own task, so that it continues after all callers have given up.
                 let answer = tokio::spawn(answer);
                 let answer = async { answer.await.map_err(io::Error::other).flatten().map_err(Arc::new) };
                 answer.boxed().shared()
@@ -108,6 +113,7 @@ impl CacheEntry {
     }
 }
 
+/// Asks the system's resolver for the addresses of `host`, without the cache. The call requires a port, so we pass 0.
 async fn resolve(host: String) -> io::Result<Addresses> {
     Ok(tokio::net::lookup_host((host, 0)).await?.collect())
 }
@@ -124,7 +130,7 @@ pub async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::
 /// Waits for the first lookup of the URL's host, however long it takes.
 pub async fn prefetch(url: &reqwest::Url) {
     if let Some(host) = url.domain().filter(|host| !NAMES.is_known(host)) {
-        // If it fails, the request fails too and reports the error.
+        // A failed lookup is ignored here, because the request will then fail too and report the error.
         let _ = NAMES.find(host, resolve).await;
     }
 }
@@ -147,6 +153,7 @@ impl tower_service::Service<connect::dns::Name> for Resolver {
     }
 }
 
+/// Looks up `host` through the cache, and returns its addresses as the iterator that hyper and reqwest expect.
 async fn addresses_of(host: &str) -> io::Result<Addrs> {
     Ok(Box::new(Vec::from(&*NAMES.find(host, resolve).await?).into_iter()))
 }

@@ -132,7 +132,7 @@ pub fn finish(routes: OpenApiRouter, title: &str, description: &str) -> Routes {
                 operation["security"] = json!([]);
             }
         }
-        // In OpenAPI, the rest of a path is a normal parameter.
+        // OpenAPI has no syntax for "the rest of the path", so `{*name}` becomes the normal parameter `{name}`.
         document["paths"][path.replace("{*", "{")] = item.take();
     }
     let used = TAGS.into_iter().filter(|tag| tags.contains(&json!(tag)));
@@ -146,6 +146,7 @@ fn fields(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
     object.as_object_mut().into_iter().flatten()
 }
 
+/// Builds an OpenAPI reference to the component `name` in `section`, such as `#/components/headers/ETag`.
 fn reference(section: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{section}/{name}") })
 }
@@ -161,6 +162,7 @@ fn omit_nulls(schemas: &mut Value) {
             if required.contains(&json!(name)) || name.starts_with("next_") {
                 continue;
             }
+            // utoipa writes an optional type as a pair, such as `["string", "null"]`. Keep only the first part.
             if field["type"][1] == "null" {
                 field["type"] = field["type"][0].take();
             }
@@ -178,7 +180,9 @@ fn remove_null_variant(schema: &mut Value) {
     }
 }
 
-/// Adds the headers and the errors to an operation.
+/// Completes the description of one operation. Replaces its response headers with references, corrects the schema of
+/// its request body, and adds one response for each error status. The errors are those that every request can get, and
+/// those that the handler lists in `x-errors`.
 fn complete(operation: &mut Value) {
     use ErrorKind::*;
 
@@ -189,7 +193,8 @@ fn complete(operation: &mut Value) {
     if operation["requestBody"].is_object() {
         kinds.extend([RequestTimeout, PayloadTooLarge, UnsupportedMediaType]);
     }
-    // utoipa describes an optional body as one that can be `null`. Generated clients then fail to leave it out.
+    // utoipa describes an optional body as one that can be `null`, and generated clients then cannot leave the body
+    // out. So we remove the `null`.
     if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema") {
         remove_null_variant(schema);
     }
@@ -199,6 +204,7 @@ fn complete(operation: &mut Value) {
             variant["additionalProperties"] = json!(false);
         }
     }
+    // `x-errors` can contain nested arrays, so flatten it.
     let mut listed = Vec::from_iter(operation.as_object_mut().and_then(|operation| operation.remove("x-errors")));
     while let Some(next) = listed.pop() {
         match next {
@@ -232,7 +238,7 @@ fn name_envelopes(mut document: Value) -> String {
         if schemas.get(inner).is_some() {
             schemas[&name]["properties"]["data"] = data;
         }
-        // With the closing quote, so that `Data_Order` does not match a longer name.
+        // Include the closing quote in the text to replace, so that `Data_Order` does not match a longer name.
         renamed.push((format!("{name}\""), format!("{inner}{suffix}\"")));
     }
     renamed.iter().fold(format!("{document}\n"), |text, (old, new)| text.replace(old, new))

@@ -80,7 +80,8 @@ pub struct Verified {
 pub struct Restored {
     pub cluster_id: String,
     pub replicas: Vec<ReplicaId>,
-    /// This field and the next ones describe the old cluster, as in a [`Manifest`].
+    /// The id of the old cluster. The fields `term`, `index`, `orders` and `digest` also describe the old cluster, and
+    /// have the same meaning as in a [`Manifest`].
     pub from_cluster_id: String,
     pub term: u64,
     pub index: u64,
@@ -101,7 +102,8 @@ pub struct Recovered {
     pub skipped: Vec<String>,
     /// The voters of the old cluster of which no intact log was read.
     pub unread_voters: BTreeSet<ReplicaId>,
-    /// If the recovery ended before the newest log entry that any source knows of, the position of that entry.
+    /// The position of the newest log entry that any source knows of, if the recovery could not reach that entry.
+    /// `None` if the recovery has reached it.
     pub lost_through: Option<LogPosition>,
     /// The number of orders that a source knew to be committed.
     pub committed_orders: u64,
@@ -214,6 +216,7 @@ impl<F: Files> Archive<F> {
     /// shorter than the manifest says.
     fn next_part(&mut self) -> io::Result<Part<F::File>> {
         if let Part::File(file) = &self.part
+            // `limit` is the number of bytes that the manifest promises, but that were not read.
             && file.limit() > 0
         {
             let message = format!("a file became {} bytes shorter while it was read", file.limit());
@@ -227,6 +230,8 @@ impl<F: Files> Archive<F> {
 }
 
 impl<F: Files> Read for Archive<F> {
+    /// Produces the next bytes of the backup: the header, then each file, then the trailer. All bytes before the
+    /// trailer are also hashed, because the trailer is their checksum.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !buffer.is_empty() {
             let read = match &mut self.part {
@@ -278,6 +283,7 @@ pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified,
     if trailer != *expected.as_bytes() {
         return Err(ArchiveError::Damaged("the final checksum is wrong".into()));
     }
+    // Try to read one more byte, to check that the input ends here.
     if input.read_some(&mut [0])? > 0 {
         return Err(ArchiveError::Damaged("there are more bytes after the final checksum".into()));
     }
@@ -293,6 +299,7 @@ pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
 fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     let mut magic = [0; MAGIC.len()];
     let found = input.read_up_to(&mut magic)?;
+    // Compare only the bytes that exist, so that a very short backup is reported as truncated and not as foreign.
     if magic[..found] != MAGIC[..found] {
         return Err(ArchiveError::Foreign);
     }
@@ -403,6 +410,7 @@ impl<R: Read> Input<R> {
         if found == buffer.len() { Ok(()) } else { Err(ArchiveError::Truncated(part.into())) }
     }
 
+    /// Reads one big-endian number of the header.
     fn read_u32(&mut self) -> Result<u32, ArchiveError> {
         let mut bytes = [0; 4];
         self.read_all(&mut bytes, "the header")?;

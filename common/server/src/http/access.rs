@@ -42,7 +42,7 @@ impl Tls {
             let message = match request.extensions().get::<Peer>() {
                 Some(Peer(identity)) if permits(*identity) => return next.run(request).await,
                 Some(Peer(identity)) => format!("the certificate of {identity} does not permit this request"),
-                // The listener does not request certificates.
+                // The request has no identity, because this listener does not ask its clients for certificates.
                 None => "only processes of this cluster can send this request".to_owned(),
             };
             reject(ApiError::new(ErrorKind::Forbidden, message), &request)
@@ -62,6 +62,7 @@ impl Auth {
             let admitted = auth.admit(request.headers(), wanted(&request));
             async move {
                 match admitted {
+                    // Store the sender for the handler, and charge the handler's use of shared pools to that sender.
                     Ok(sender) => set_sender(&mut request, sender).scope(next.run(request)).await,
                     Err(error) => reject(error, &request),
                 }

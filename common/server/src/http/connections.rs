@@ -27,6 +27,7 @@ pub(crate) struct Slots {
     shutdown: CancellationToken,
 }
 
+/// The list of a listener's open connections.
 #[derive(Default)]
 struct Open {
     /// The connections that were not asked to close yet, oldest first.
@@ -45,6 +46,7 @@ pub(crate) struct Slot {
 }
 
 impl Slots {
+    /// Creates `connections_max` free slots. Cancelling `shutdown` asks all connections to close.
     pub(crate) fn new(connections_max: usize, shutdown: CancellationToken) -> Self {
         Self { pool: Pool::new(connections_max), open: Arc::default(), shutdown }
     }
@@ -59,6 +61,8 @@ impl Slots {
     /// no slot becomes free in time.
     pub(crate) async fn replace_oldest(&self) -> Option<Slot> {
         let client = Client::current();
+        // This future never ends. It keeps asking the client's connections to close, until the `select!` below gets a
+        // slot or gives up.
         let closing = async {
             let mut excess = self.pool.excess(&client);
             loop {
@@ -91,12 +95,14 @@ impl Slots {
         Slot { closing, slots: self.clone(), number, share }
     }
 
+    /// Locks the list of open connections.
     fn open(&self) -> MutexGuard<'_, Open> {
         self.open.lock()
     }
 }
 
 impl Drop for Slot {
+    /// Removes the connection from the list of open ones, and forgets its client if that has no other connection.
     fn drop(&mut self) {
         let mut open = self.slots.open();
         if let Some(own) = open.by_client.get_mut(self.share.client()) {

@@ -45,21 +45,25 @@ where
 /// Receives the part of a body that the handler did not read.
 pub(super) struct BodyWatch {
     unread: oneshot::Receiver<Unread>,
+    /// Whether the client has sent the header `Expect`, and so waits for '100 Continue' before it sends the body.
     awaits_continue: bool,
 }
 
 impl BodyWatch {
     /// Discards the rest of the body in the background. If the connection cannot be used again, says so in the response.
     pub(super) fn discard(mut self, response: &mut Response) {
+        // If the handler has not dropped an unfinished body, there is nothing to discard.
         let Ok(Unread { body, is_begun }) = self.unread.try_recv() else { return };
         // A client that waits for '100 Continue' does not send the body after a final response.
         let is_sent = is_begun || !self.awaits_continue;
         let is_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
         let length = body.size_hint();
         let length_max = length.upper().and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(u32::MAX);
+        // Discarding needs one permit for each byte that may still come. Without permits, the body is not read.
         let permits =
             if is_sent { DISCARD_PERMITS.try_acquire_many(length_max.min(DISCARDED_BYTES_MAX)).ok() } else { None };
-        // In these cases the end of the body may never be read, so no further request can follow on this connection.
+        // Close the connection if the body will not be discarded, arrives too slowly, or is too large. The end of such
+        // a body may never be read, so no further request can follow it.
         if permits.is_none() || is_slow || length.lower() > u64::from(DISCARDED_BYTES_MAX) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -101,6 +105,7 @@ impl HttpBody for ReclaimableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
+    /// Reads the next frame of the inner body, and records that the handler has begun to read.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -119,11 +124,13 @@ impl HttpBody for ReclaimableBody {
 }
 
 impl Drop for ReclaimableBody {
+    /// Sends the unread rest of the body, if there is any, back to the middleware, which discards it.
     fn drop(&mut self) {
         let Some(returned) = self.returned.take() else { return };
         if !self.body.is_end_stream() {
             let body = std::mem::replace(&mut self.body, Body::empty());
-            // Fails if the client has disconnected, which drops the middleware.
+            // Sending fails if the client has disconnected and the middleware is gone. Nothing needs to be discarded
+            // then.
             let _ = returned.send(Unread { body, is_begun: self.is_begun });
         }
     }

@@ -57,7 +57,8 @@ impl IntoResponse for ApiFailure {
     fn into_response(self) -> Response {
         let body = json_line(&ErrorBody { error: self.0.clone() });
         let mut response = with_status(&self.0, body);
-        // If the client accepts RFC 9457, `render_as_problem` renders the error again.
+        // Attach the error to the response. The middleware reads it for logs and metrics, and renders it again if the
+        // client accepts the format of RFC 9457.
         response.extensions_mut().insert(self.0);
         response
     }
@@ -102,6 +103,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
+    /// Converts an error to the format of RFC 9457. The fields `leader` and `cluster_id` are left out.
     pub(crate) fn of(error: &ApiError) -> Self {
         let ApiError {
             code: status,

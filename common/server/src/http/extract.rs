@@ -42,6 +42,7 @@ impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
 impl<S: Sync> FromRequestParts<S> for Sender {
     type Rejection = ApiFailure;
 
+    /// Gives a handler the sender that the token check has stored in the request. Fails if no such check has run.
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
         Ok(Self::of(&parts.extensions)?)
     }
@@ -50,6 +51,7 @@ impl<S: Sync> FromRequestParts<S> for Sender {
 impl<S: Sync> FromRequestParts<S> for Requester {
     type Rejection = ApiFailure;
 
+    /// Tells a handler who has sent the request. Fails on a public listener, which does not record the requester.
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
         let unknown = || ApiFailure::new(ErrorKind::Internal, "the origin of this request is unknown");
         Self::of(&parts.extensions).ok_or_else(unknown)
@@ -61,7 +63,8 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
     let too_large =
         || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
     if body.size_hint().lower() > bytes_max as u64 {
-        // Before reading, so that a client that sent 'Expect: 100-continue' does not send the body at all.
+        // Reject the announced size before reading, so that a client that sent 'Expect: 100-continue' does not send the
+        // body at all.
         return Err(too_large());
     }
     let bytes_min = BODY_BYTES_PER_SECOND_MIN * BODY_READ_TIMEOUT.as_secs() as usize;
@@ -70,6 +73,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
     let mut bytes_at_last_deadline = 0;
     loop {
         let Ok(frame) = timeout_at(deadline, body.frame()).await else {
+            // One interval has ended. If enough bytes have arrived during it, the client gets another interval.
             if collected.len() - bytes_at_last_deadline < bytes_min {
                 let seconds = BODY_READ_TIMEOUT.as_secs();
                 let message =
@@ -86,7 +90,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
         if collected.len() + piece.len() > bytes_max {
             return Err(too_large());
         }
-        // A copy, because each piece keeps the whole read buffer alive in which it arrived, even for a single byte.
+        // Copy the bytes instead of keeping the piece. Even a piece of one byte would keep its whole read buffer alive.
         collected.extend_from_slice(piece);
     }
 }
@@ -153,11 +157,13 @@ pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
 /// misspelling. Guessing could pick another key than the client meant, and its retry would then buy twice.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
     let mut found = None;
+    // Look at every header whose name resembles the right one, so that a misspelt name is rejected and not ignored.
     for (name, value) in headers.iter().filter(|(name, _)| name.as_str().contains("idempoten")) {
         if name.as_str().trim_start_matches("x-") != names::IDEMPOTENCY_KEY {
             return Err(ApiFailure::invalid(format!("unknown header {name}; send the key as Idempotency-Key")));
         }
         let key = IdempotencyKey::from_header(value.to_str().unwrap_or_default())?;
+        // A second header is allowed only if it has the other of the two names, and the same key.
         match found.replace((name, key.clone())) {
             Some((other_name, other)) if other_name == name || other.normalized() != key.normalized() => {
                 return Err(ApiFailure::invalid("the request has more than one Idempotency-Key header"));
@@ -201,7 +207,8 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, Ap
     let mut tags = headers.get_all(header::IF_MATCH).iter();
     let Some(tag) = tags.next() else { return Ok(None) };
     let text = tag.to_str().unwrap_or_default().trim();
-    // A proxy that compresses responses marks their tags as weak. A version identifies one state of the stock anyway.
+    // Accept a weak tag (`W/`) too, because a proxy that compresses responses marks their tags as weak. The version in
+    // the tag still identifies exactly one state of the stock.
     let quoted = text.strip_prefix("W/").unwrap_or(text);
     let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
     match (version, tags.next()) {

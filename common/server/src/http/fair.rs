@@ -46,9 +46,10 @@ impl Client {
         Self::at(stream.peer_addr().map_or(Ipv6Addr::UNSPECIFIED.into(), |address| address.ip()))
     }
 
+    /// Returns the client for an IP address. All IPv6 addresses of one /64 network count as one client.
     fn at(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
-            // A machine can choose the last 64 bits of its address freely.
+            // Clear the last 64 bits. A machine can choose them freely, and could otherwise pose as many clients.
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address => address,
         })
@@ -98,7 +99,9 @@ struct PoolUsage {
 
 #[derive(Debug, Default)]
 struct Queue {
+    /// The request that holds this lock is the first in the queue. The others wait for the lock in order of arrival.
     first: Arc<tokio::sync::Mutex<()>>,
+    /// The number of requests in the queue, including the first.
     waiters: usize,
 }
 
@@ -129,7 +132,9 @@ impl Pool {
     pub fn excess(&self, client: &Client) -> usize {
         let state = self.state();
         let held = state.held.get(client).copied().unwrap_or(0);
-        // Each returned unit also becomes a free one.
+        // A client may take a unit if it then holds at most `SINGLES_PER_FREE` units for each one that stays free. Each
+        // returned unit also becomes a free one, so we look for the smallest `n` with `held - n + 1 <= (free + n - 1) *
+        // SINGLES_PER_FREE`.
         (held + 1 + SINGLES_PER_FREE)
             .saturating_sub(state.free.saturating_mul(SINGLES_PER_FREE))
             .div_ceil(SINGLES_PER_FREE + 1)
@@ -146,7 +151,7 @@ impl Pool {
         if is_first && let Some(share) = self.try_take(&key.0, units) {
             return Some(share);
         }
-        // On the heap, so that requests that need not wait stay small.
+        // Box the waiting future, so that it does not enlarge the futures of the many requests that need not wait.
         Box::pin(timeout(WAIT_MAX, self.wait(key, units))).await.ok()
     }
 
@@ -158,10 +163,11 @@ impl Pool {
             queue.waiters += 1;
             Arc::clone(&queue.first)
         };
+        // Dropping `waiter` leaves the queue, also if this future is cancelled.
         let waiter = Waiter { pool: self, key };
         let _first = first.lock().await;
         loop {
-            // Created before the attempt, so that no release is missed.
+            // Subscribe before trying, so that we also notice units that are returned right after the attempt.
             let released = self.0.released.notified();
             if let Some(share) = self.try_take(&waiter.key.0, units) {
                 return share;
@@ -175,12 +181,15 @@ impl Pool {
     fn try_take(&self, client: &Client, units: usize) -> Option<Share> {
         let mut state = self.state();
         let free = state.free.checked_sub(units)?;
+        // `free` and `held` are the numbers as they would be after this request.
         let held = state.held.get(client).copied().unwrap_or(0) + units;
         let held_max = match units {
-            // The last unit goes to a client that has none.
+            // The limit is at least 1, so that a client that holds nothing can take even the last free unit.
             1 => free.saturating_mul(SINGLES_PER_FREE).max(1),
-            // The client holds nothing else. Without this rule, the small requests of a few others would keep it out.
+            // A client that holds nothing else gets its request as long as a small reserve stays free. Otherwise the
+            // small requests of a few other clients could keep a large request out.
             _ if held == units && free > self.size() / RESERVES_PER_POOL => units,
+            // With small requests, a client may hold twice as much as stays free. With large ones, only as much.
             _ if units <= self.size() / SMALL_PER_POOL => free.saturating_mul(2),
             _ => free,
         };
@@ -204,6 +213,7 @@ struct Waiter<'a> {
 }
 
 impl Drop for Waiter<'_> {
+    /// Leaves the queue, and removes the queue if no other request waits in it.
     fn drop(&mut self) {
         let mut state = self.pool.state();
         let queue = state.queues.get_mut(&self.key).expect("a queue exists while a request waits in it");
@@ -245,6 +255,7 @@ impl Share {
 }
 
 impl Drop for Share {
+    /// Returns the units to the pool, and wakes the requests that wait for units.
     fn drop(&mut self) {
         let mut state = self.pool.state();
         state.free += self.units;

@@ -30,7 +30,8 @@ pub async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiFailure> {
-    // A body that cannot be read may contain a key.
+    // A body that cannot be read may contain an idempotency key, so the request may be a retry. `undecided(true)`
+    // therefore reports its outcome as unknown.
     let Json(body) = body.map_err(|failure| failure.undecided(true))?;
     let has_key = body.key.is_some() || has_key_header(&headers);
     if headers.contains_key(header::IF_MATCH) {
@@ -41,9 +42,11 @@ pub async fn change(
     let change = body.change().map_err(|failure| failure.undecided(has_key))?;
     let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
     let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
-    // The same scope on both listeners, so that a retry may take the other way.
+    // The catalog and the frontends both store the key under the name of the sender's token. So a client may send its
+    // retry to either of them.
     let listing = Listing { key: key.scoped(sender.scope()), name: body.name, change, reference: body.reference };
     let decided = execute(leader, listing, named.as_deref()).await;
+    // If the leader has made no decision, the response is an error, and is not marked as a replay.
     let (is_replay, answer) = decided.unwrap_or_else(|error| (false, Err(error.undecided(has_key))));
     let mut response = match answer {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),

@@ -86,6 +86,7 @@ enum Audience {
 }
 
 impl<R: Into<Routes>> From<R> for HttpService {
+    /// Creates the service of an internal listener, for the processes of the cluster and for operators.
     fn from(routes: R) -> Self {
         let Routes { router: routes, parameters } = routes.into();
         let routes = with_fallbacks(routes, "path not found; GET /openapi.json lists all paths");
@@ -110,10 +111,11 @@ impl HttpService {
         let started = Instant::now();
         let (mut request, unread_body) = drain::watch(request);
         if let Audience::Public { policy, .. } = &self.audience {
-            // First, so that permissions and routes see the same path.
+            // Normalize the path first, so that the permission check and the router see the same path.
             policy.normalize(&mut request);
         } else {
-            // Only the requests of internal listeners have this.
+            // Store the caller's address and certificate for the audit log. Only internal listeners do this, so later
+            // steps can also recognize an internal request by this extension.
             request.extensions_mut().insert(remote);
         }
         if let Some(peer) = remote.peer {
@@ -124,6 +126,7 @@ impl HttpService {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let wants_problem = accepts_problem(request.headers());
+        // A chunked request closes its connection after the response; see below.
         let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
         let span = self.start_span(&request);
         let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
@@ -132,7 +135,7 @@ impl HttpService {
         let mut response =
             if let Err(error) = framing.map_err(ApiError::invalid).and_then(|()| self.check_head(&request, hosts)) {
                 let response = reject(error, &request);
-                // This hands the body over to `unread_body`.
+                // Dropping the request sends its body to `unread_body`, which discards it below.
                 drop(request);
                 response
             } else {
@@ -197,7 +200,7 @@ impl HttpService {
     fn start_span(&self, request: &Request) -> Option<Span> {
         match TracePoint::read(request.headers()) {
             Some(parent) => Span::serve("request", &parent),
-            // Probes never stop, so they would fill the collector with useless traces.
+            // Internal listeners begin no traces. Neither do probes, which would fill the collector with useless ones.
             None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
             None => Span::begin("request"),
         }
@@ -244,7 +247,7 @@ pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
     client
 }
 
-/// Adds the errors for unknown paths and methods.
+/// Makes `routes` answer an unknown path with 404 and the message `not_found`, and an unknown method with 405.
 fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
     let not_allowed = "method not allowed; the header Allow lists the methods of this path";
     routes
@@ -263,7 +266,8 @@ pub fn reject(error: ApiError, request: &Request) -> Response {
 pub fn may_have_client_key(request: &Request) -> bool {
     let may_be_in_body = match request.uri().path() {
         "/orders/batch" | "/admin/stocks" => true,
-        // Only a replica takes batches there.
+        // On a replica, `/orders` also accepts a batch, whose keys are in the body. Only internal listeners, such as
+        // those of a replica, store a `Remote` in the request.
         "/orders" => request.extensions().get::<Remote>().is_some(),
         _ => false,
     };

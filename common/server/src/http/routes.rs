@@ -44,12 +44,15 @@ impl QueryParameters {
 
     /// Returns the error for the first query parameter that the route of the request does not accept, if there is one.
     fn find_unknown(&self, request: &Request) -> Option<ApiError> {
+        // A request without a query string has nothing to check.
         request.uri().query()?;
         let path = request.uri().path();
-        // '{' sorts after all letters, so `/orders/stream` wins against `/orders/{number}`, as in the router.
+        // Take the first template that matches. The templates are sorted, and '{' sorts after all letters, so
+        // `/orders/stream` wins against `/orders/{number}`, as in the router.
         let (_, methods) = self.0.iter().find(|(template, _)| matches(template, path))?;
         let accepted = methods.get(if request.method() == Method::HEAD { "GET" } else { request.method().as_str() })?;
         let Query(sent) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
+        // A request in a legacy form may have any parameters.
         if sent.iter().any(|(name, _)| LEGACY_PARAMETERS.contains(&(path, name))) {
             return None;
         }

@@ -125,9 +125,12 @@ async fn accept(
     limits: HttpLimits,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
+    // Cancelling this token asks every connection to close after its current request. That happens when the guard below
+    // is dropped.
     let close_all = CancellationToken::new();
     let slots = Slots::new(limits.connections_max, close_all.clone());
     let close_all = close_all.drop_guard();
+    // This pool limits the connections that are accepted but still wait for a slot.
     let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -160,12 +163,13 @@ async fn accept(
         connections.spawn(client.scope(async move {
             let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
             let Some(slot) = slot else { return reject(stream, acceptor).await };
+            // The connection has a slot now, so it gives up its place among the waiting ones.
             drop(place);
             let server = Server { service, address, hosts, limits, shutdown, closing: slot.closing.clone() };
             serve_connection(stream, acceptor, server).await;
         }));
     }
-    // Otherwise new connections would wait for the end of the process, and then be reset.
+    // Close the port now. Otherwise new connections would wait for the end of the process, and then be reset.
     drop(listener);
     connections.close();
     // A connection that looks idle may have a request on its way. Closing it now would fail that request, and the client
@@ -173,6 +177,7 @@ async fn accept(
     if !limits.shutdown_grace.is_zero() {
         let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
     }
+    // Dropping the guard asks all remaining connections to close.
     drop(close_all);
     let drained = tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await;
     if drained.is_err() {
@@ -224,12 +229,12 @@ impl Drop for ConnectionGuard {
 /// Serves one connection until it closes, with TLS if there is an `acceptor`.
 async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, server: Server) {
     let _guard = ConnectionGuard::new();
-    // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
+    // Send small responses at once. Otherwise Nagle's algorithm and delayed acknowledgements delay them by 40 ms.
     let _ = stream.set_nodelay(true);
     set_ack_timeout(&stream, server.limits.write_stall_max);
     match acceptor {
         None => server.serve(stream, None).await,
-        // On the heap, so that connections without TLS need less memory.
+        // Box the large TLS future, so that connections without TLS need less memory.
         Some(acceptor) => Box::pin(serve_tls(stream, acceptor, server)).await,
     }
 }
@@ -268,6 +273,7 @@ async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
 fn is_about_certificate(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented))
+        // Our own handshake code uses this kind for a valid certificate that names no process of the cluster.
         || error.kind() == io::ErrorKind::PermissionDenied
 }
 
@@ -276,21 +282,24 @@ impl Server {
     /// `peer` is the owner of the client's certificate.
     async fn serve(self, stream: impl Transport, peer: Option<Peer>) {
         let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
-        // A separate task waits for the reasons to close, so that requests do not pay for them. hyper's own header timeout
-        // would start and cancel a timer for each one.
+        // The connection must close when it has been idle for too long, or when `closing` is cancelled. A separate task
+        // waits for both events, so that the waiting adds no work to each request. hyper's own header timeout would
+        // start and cancel a timer for every request.
         let idle = stream.idle_for(self.limits.header_read_timeout);
         let must_close = AbortOnDropHandle::new(tokio::spawn(self.closing.clone().run_until_cancelled_owned(idle)));
         let upgrade = OnceLock::new();
         let result = self.serve_http(&mut stream, peer, must_close, &upgrade).await;
         if let Some(Upgrade(receiver)) = upgrade.get() {
-            // This fails only if the handler has lost interest, and then closes the connection.
+            // Hand the connection to the handler that has asked for the upgrade. If that handler no longer waits for
+            // it, sending fails and the connection is dropped.
             let _ = receiver.try_send(Box::new(stream));
             return;
         }
         let Err(error) = result else { return };
         tracing::debug!(%error, "connection closed early");
         if error.is_parse() {
-            // For example, the server rejects a large header before it has read all of it.
+            // After a malformed request, such as one with an oversized header, the client may still be sending. Read
+            // the rest before closing, so that the client receives the error response.
             drain_and_close(&mut stream).await;
         }
     }
@@ -305,6 +314,7 @@ impl Server {
         upgrade: &OnceLock<Upgrade>,
     ) -> hyper::Result<()> {
         let has_request = AtomicBool::new(false);
+        // This flag says that a request has already started during the current poll of the connection.
         let has_had_turn = AtomicBool::new(false);
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
@@ -337,15 +347,17 @@ impl Server {
             connection.as_mut().poll(context)
         });
         tokio::select! {
-            // Checked first, so that a request that has already arrived gets a response.
+            // Poll the connection before `must_close`, so that a request that has already arrived gets a response.
             biased;
             result = serving => result,
             _ = must_close => {
-                // hyper would wait for the rest of a first header, which a client may never send.
+                // Close at once if no request has arrived yet. A graceful shutdown would wait for the rest of the first
+                // header, which the client may never send.
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                // Between requests, this closes at once. A response in flight, such as a quiet stream, is finished first.
+                // A graceful shutdown closes an idle connection at once, but first finishes a response that is in
+                // flight.
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -356,7 +368,7 @@ impl Server {
 /// Turns away a connection for which the listener has no slot.
 async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
     REFUSED_CONNECTIONS.counter().increment(1);
-    // A client that expects TLS could not read the response.
+    // Explain the refusal only without TLS. A client that expects a TLS handshake could not read the response.
     if acceptor.is_none() {
         respond_and_close(stream, OVERLOADED).await;
     }
@@ -364,6 +376,7 @@ async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
 
 /// Writes a fixed response without parsing the request, and closes the connection.
 async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {
+    // The outer `Ok` means that the write has ended in time, and the inner one that it has succeeded.
     if let Ok(Ok(())) = tokio::time::timeout(CLOSE_TIMEOUT, stream.write_all(response)).await {
         drain_and_close(&mut stream).await;
     }

@@ -37,6 +37,7 @@ pub(crate) struct StallLimited<S> {
 }
 
 impl<S> StallLimited<S> {
+    /// Wraps `stream`. Once `shutdown` is cancelled, a write may wait at most `STALL_AT_SHUTDOWN_MAX`.
     pub(crate) fn new(stream: S, stall_max: Duration, shutdown: CancellationToken) -> Self {
         Self { stream, stall_max, shutdown, is_shutting_down: false, stalled: None, has_written: Arc::default() }
     }
@@ -67,6 +68,7 @@ impl<S> StallLimited<S> {
             self.stalled = None;
         }
         let stall_max = self.stall_max;
+        // Start the timer if it is not running, and return `Pending` until it has expired.
         ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(stall_max))).as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
     }
@@ -83,12 +85,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallLimited<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimited<S> {
+    /// Writes to the inner stream, and marks the connection as not idle. Fails if the peer reads nothing for too long.
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.has_written.store(true, Ordering::Relaxed);
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.limited(context, written)
     }
 
+    /// Like `poll_write`, for several buffers.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

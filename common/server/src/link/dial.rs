@@ -33,9 +33,11 @@ pub struct Dialer {
     address: String,
     /// The earliest time for the next attempt.
     next_attempt: Instant,
+    /// The pause that will follow the next attempt, before it is limited to the maximum.
     pause: Duration,
     /// When the last attempt ended, if it succeeded.
     opened_at: Option<Instant>,
+    /// When the current series of failed attempts began, or `None` if the last attempt has not failed.
     failing_since: Option<Instant>,
     has_logged_failure: bool,
 }
@@ -114,9 +116,11 @@ impl Dialer {
 
     /// Connects, performs the handshake, and starts the link.
     async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
+        // If an operator has isolated this replica, the attempt waits for the end of the isolation, or times out.
         let mut cut = Cut::between(self.from, self.to);
         timeout(CONNECT_TIMEOUT, cut.healed()).await.map_err(|_| CallError::Timeout)?;
-        // The address does not prove that this is the right process. Its certificate must name it.
+        // Another process may have taken over the address. So with TLS, we require the name of the wanted process in
+        // the server's certificate.
         let mut connection = Connection::open(&self.connector, &self.address, &self.to.dns_name()).await?;
         let upgraded =
             timeout(CONNECT_TIMEOUT, handshake::upgrade(&mut connection, hello.request(&self.address))).await;

@@ -66,9 +66,11 @@ impl Directory {
     /// Records the status that a replica of `cluster` has sent.
     pub fn reported(&mut self, id: ReplicaId, cluster: &Arc<str>, report: StatusReport) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
+        // A replica confirms its cluster by reporting that it is a ready leader.
         let confirms = leads(&report);
         replica.health = Some(Ok((Arc::clone(cluster), report)));
-        // Only a ready leader proves that its cluster has a quorum. A single replica may be left from an earlier one.
+        // A process without a cluster joins that of the first ready leader, because only a leader proves that its
+        // cluster has a quorum. Any other replica may be left over from an earlier cluster.
         if confirms && self.cluster.is_none() {
             self.cluster = Some(Arc::clone(cluster));
         }
@@ -112,6 +114,7 @@ impl Directory {
             }
             return;
         }
+        // The report is the leader's, so its list of voters replaces ours.
         for replica in self.replicas.values_mut() {
             replica.is_voter = false;
         }
@@ -123,6 +126,8 @@ impl Directory {
         self.replicas.retain(|id, replica| replica.is_voter || replica.is_configured || *id == reporter);
     }
 
+    /// Returns the last status report of a replica, or `None` if the replica is unknown, has not reported yet, or its
+    /// link has failed.
     fn report(&self, id: ReplicaId) -> Option<&StatusReport> {
         let (_, report) = self.replicas.get(&id)?.health.as_ref()?.as_ref().ok()?;
         Some(report)
@@ -134,7 +139,7 @@ impl Directory {
         let mut found: Option<(ReplicaId, &StatusReport)> = None;
         for (id, _) in self.addresses() {
             let Some(report) = self.report(id).filter(|report| leads(report)) else { continue };
-            // A leader that hangs or is cut off cannot take its last report back. The higher term wins.
+            // An old leader that hangs or is cut off cannot take its last report back, so prefer the higher term.
             if found.is_none_or(|(_, earlier)| report.term > earlier.term) {
                 found = Some((id, report));
             }
@@ -161,16 +166,18 @@ impl Directory {
     /// forgotten directory, and would sell again what is already sold.
     pub fn successor(&self) -> Option<&str> {
         let own = self.cluster.as_deref()?;
-        // The old leader needs a moment to notice that its quorum is gone. A process that restarted before would join it again.
+        // Wait until our own cluster has no leader. Its leader needs a moment to notice that the quorum is gone, and a
+        // process that restarted during that moment would join the old cluster again.
         self.other_cluster().filter(|cluster| is_restored_after(cluster, own) && self.leader().is_none())
     }
 
-    /// The cluster of most voters, if it is not that of this process.
+    /// Returns the id of another cluster if more than half of the voters have said that they belong to it.
     fn other_cluster(&self) -> Option<&str> {
         let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_deref());
         clusters().find(|cluster| clusters().filter(|other| other == cluster).count() > self.voters().count() / 2)
     }
 
+    /// Iterates over the replicas that have a vote, with their ids.
     fn voters(&self) -> impl Iterator<Item = (&ReplicaId, &Replica)> {
         self.replicas.iter().filter(|(_, replica)| replica.is_voter)
     }
@@ -192,7 +199,7 @@ impl Directory {
             return None;
         }
         let total = self.voters().count();
-        // A replica that waits to join a cluster is not a member.
+        // A replica without data waits to join a cluster, and rejects links with `membership_conflict`.
         let are_empty = self.rejections().filter(|error| error.kind == ErrorKind::MembershipConflict).count() == total;
         match (&self.cluster, self.other_cluster()) {
             (None, _) if are_empty => Some("the cluster is not initialized; if it is new, run 'bazaar init'".into()),

@@ -79,7 +79,8 @@ impl<P: Protocol> Hello<P> {
             let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        // An outdated address must not make the dialer believe that its cluster was replaced.
+        // Check that the dialer has reached the right process, before any check of the cluster. Otherwise an outdated
+        // address could make the dialer believe that its cluster was replaced.
         if hello.to != own {
             let message = format!("this is the address of {own}, not of {}", hello.to);
             return Err(ApiError::new(ErrorKind::NotFound, message));
@@ -100,7 +101,7 @@ impl<P: Protocol> Hello<P> {
         let value = |text: &str| HeaderValue::from_str(text).expect("the id of a cluster is visible ASCII");
         response.headers_mut().insert(CLUSTER_ID, value(cluster));
         response.headers_mut().insert(PADDING, value(&padding()));
-        // During a cut, the dialer never gets the first frame, so its handshake times out.
+        // While this replica is isolated, the link sends no first frame, so the dialer's handshake times out.
         let cut = Cut::between(self.from, self.to);
         (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None, cut))
     }
@@ -138,6 +139,7 @@ pub(super) async fn upgrade(
     let status = response.status();
     let cluster = response.headers().get(CLUSTER_ID).and_then(|cluster| cluster.to_str().ok());
     let cluster = cluster.filter(|cluster| is_cluster_id(cluster)).map(Arc::from);
+    // The listener has accepted the link only if it responds with status 101 and a valid cluster id.
     let Some(cluster) = cluster.filter(|_| status == StatusCode::SWITCHING_PROTOCOLS) else {
         return Err(CallError::of_response(status.as_u16(), &read_body(response.into_body(), ERROR_BYTES_MAX).await?));
     };

@@ -31,11 +31,13 @@ pub fn enable() -> io::Result<()> {
     tokio::spawn(async move {
         loop {
             let wanted = tokio::select! {
-                // If both signals wait, the process was paused, and `heal` is the only command that reaches it then.
+                // If both signals are pending, handle `heal` last, so that it wins. That happens only if the process
+                // was paused, and `heal` is the only command that signals a paused process.
                 biased;
                 _ = isolate.recv() => true,
                 _ = heal.recv() => false,
             };
+            // Store the new state, and wake the links only if it differs from the old one.
             state.send_if_modified(|is_isolated| std::mem::replace(is_isolated, wanted) != wanted);
         }
     });
@@ -70,12 +72,13 @@ impl Cut {
     /// Waits until this link is not cut. Returns at once if it is not cut now.
     pub(super) async fn healed(&mut self) {
         if let Some(state) = &mut self.0 {
-            // It cannot fail: the sender is a static.
+            // Waiting cannot fail, because the sender of the channel is a static and is never dropped.
             let _ = state.wait_for(|is_isolated| !is_isolated).await;
         }
     }
 
-    /// Runs `transfer`, but lets it stand still during each cut.
+    /// Runs `transfer`, the future that reads and writes a link. While this replica is isolated, the future is not
+    /// polled, so no bytes move. It continues when the isolation ends.
     pub(super) async fn suspending<T>(mut self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = pin!(transfer);
         loop {

@@ -132,6 +132,7 @@ pub struct Cause {
 }
 
 impl Cause {
+    /// Takes the request id and the trace from `context`. Without a context, both are `None`.
     fn of(context: Option<&RequestContext>) -> Self {
         Self {
             request: context.map(|context| context.id.as_str().to_owned()),
@@ -140,7 +141,7 @@ impl Cause {
     }
 
     /// Runs `work` with the id and the trace of the request that has caused the message.
-    // Not an `async fn`, whose future would hold three copies of `work`.
+    // This is not an `async fn`, because the future of such a function would hold three copies of `work`.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
         let Some(id) = id else { return Either::Left(work) };
@@ -148,6 +149,7 @@ impl Cause {
         if let Some(span) = &mut span {
             span.set("request.id", id.as_str().to_owned());
         }
+        // The span is dropped, and thereby ends, when `work` has completed.
         Either::Right(RequestContext::of(id).within(span.as_deref()).scope(work).inspect(move |_| drop(span)))
     }
 }
@@ -180,12 +182,15 @@ struct LinkCore {
 /// The calls that have no reply yet.
 #[derive(Default)]
 struct Calls {
+    /// The number of the most recent call.
     last: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Bytes>>,
 }
 
 impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
-    /// Starts a link on the connection that `stream` returns. Messages can be sent before it has.
+    /// Starts the tasks of a link. `stream` yields the connection once the handshake is complete, or `None` if it has
+    /// failed. Messages that are sent before then are queued. `frame_bytes_max` limits incoming frames, and `cut`
+    /// suspends the link while this replica is isolated.
     fn start(
         stream: impl Future<Output = Option<Box<dyn Transport>>> + Send + 'static,
         frame_bytes_max: usize,
@@ -210,7 +215,8 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
             let running = async {
                 let Some(stream) = stream.await else { return };
                 let transfer = Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max);
-                // A task of its own, so that a frame does not also poll the timer of the pings.
+                // The transfer gets its own task, so that each arriving frame does not also poll the timer of the
+                // pings.
                 let transfer = tokio::spawn(cut.suspending(transfer));
                 let result = tokio::select! {
                     joined = AbortOnDropHandle::new(transfer) => joined.unwrap_or_else(|panic| Err(panic.into())),
@@ -219,7 +225,8 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
                 tracing::debug!(?result, "a link has closed");
             };
             shared.closed.run_until_cancelled(running).await;
-            // Whoever sees the end of the messages must find the link closed.
+            // Mark the link as closed before ending the channel of messages. A receiver that gets `None` can then rely
+            // on `is_open` being false.
             shared.close();
             drop(received);
         });
@@ -358,7 +365,8 @@ impl<Out> std::fmt::Debug for LinkSender<Out> {
 impl LinkCore {
     /// Queues a frame, or closes the link if the queue is full.
     fn send(&self, frame: &Frame<impl Serialize>) {
-        // Nothing may follow a frame that was dropped, or the receiver would see a gap.
+        // A closed link may have dropped a frame, so it must send nothing more, or the receiver would see a gap.
+        // Closing again also fails any call that was registered after the link had closed.
         if self.closed.is_cancelled() {
             return self.close();
         }
@@ -385,6 +393,7 @@ impl LinkCore {
         number
     }
 
+    /// Stops the link's tasks, and fails all calls that wait for a reply by dropping their channels.
     fn close(&self) {
         self.closed.cancel();
         self.calls.lock().waiting.clear();
@@ -423,7 +432,8 @@ impl LinkCore {
             }
             let now = Instant::now();
             if self.pulse.lock().is_dead(now) {
-                // This process was paused. What has waited for it is too old, and the other side has given up.
+                // Nothing was read for too long, for example because this process was paused. The other side has given
+                // up by now, and the bytes that have waited are too old to use. So close the link.
                 return Err(io::ErrorKind::TimedOut.into());
             }
             self.pulse.lock().heard(now);
@@ -432,6 +442,7 @@ impl LinkCore {
                     received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
             }
+            // The buffer still holds the beginning of a frame, so a large message is on its way.
             if !buffer.is_empty() {
                 self.pulse.lock().partly_received_at = Some(now);
             }
@@ -446,14 +457,15 @@ impl LinkCore {
             Frame::Pong { sent_at } => self.pulse.lock().measured(self.opened_at.elapsed().saturating_sub(sent_at)),
             Frame::Reply(number, reply) => {
                 let caller = self.calls.lock().waiting.remove(&number)?;
-                // This fails if the caller has given up.
+                // Sending fails if the caller no longer waits for the reply, which is harmless.
                 let _ = caller.send(reply);
             }
         }
         None
     }
 
-    /// Sends pings until the other side has been silent for too long.
+    /// Sends pings until the other side has been silent for too long, and then returns a timeout error. One in
+    /// `PINGS_PER_PADDING` pings is padded to fill a packet, which detects networks that lose large packets.
     async fn ping(&self) -> io::Error {
         let mut ticks = ticks(PING_EVERY);
         for count in (1..=PINGS_PER_PADDING).cycle() {

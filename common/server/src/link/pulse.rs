@@ -54,7 +54,8 @@ impl Pulse {
 
     /// Records the round trip of a ping that has just returned, and forgets old samples.
     pub(super) fn measured(&mut self, round_trip: Duration) {
-        // A congested link delivers few pongs. Counting them would keep the round trip of better times for many seconds.
+        // Forget samples by their age, not only by their number. A congested link delivers few pongs, so the short
+        // round trips from before the congestion would otherwise stay for many seconds.
         let now = self.heard_at;
         self.round_trips.retain(|(at, _)| now - *at < PING_EVERY * ROUND_TRIP_SAMPLES as u32);
         self.round_trips.push_front((now, round_trip));
@@ -66,12 +67,14 @@ impl Pulse {
         self.round_trips.iter().map(|(_, round_trip)| *round_trip).min()
     }
 
+    /// Whether nothing has arrived while the last `SILENT_PINGS` pings were sent.
     pub(super) fn is_silent(&self) -> bool {
         self.pings_since_heard >= SILENT_PINGS
     }
 
     /// Whether the link has fallen silent twice within [`UNSTABLE_WINDOW`].
     pub(super) fn is_unstable(&self, now: Instant) -> bool {
+        // Index 1 holds the earlier of the last two times at which the link fell silent.
         self.fell_silent[1].is_some_and(|at| now - at < UNSTABLE_WINDOW)
     }
 

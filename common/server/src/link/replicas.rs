@@ -76,7 +76,7 @@ impl Replicas {
 
     /// Waits until [`Self::cluster`] is known.
     pub async fn joined(&self) -> Arc<str> {
-        // It cannot fail: `self` holds the sender.
+        // Waiting cannot fail, because `self` keeps the sender of the channel alive.
         let _ = self.watch().wait_for(|directory| directory.cluster().is_some()).await;
         self.cluster().expect("it has just been set")
     }
@@ -117,6 +117,7 @@ impl Replicas {
         loop {
             let listed: Vec<(ReplicaId, String)> =
                 directory.borrow_and_update().addresses().map(|(id, address)| (id, address.to_owned())).collect();
+            // Abort the tasks whose pair of id and address is no longer listed. Then start a task for each new pair.
             running.retain(|replica, task: &mut tokio::task::AbortHandle| {
                 if !listed.contains(replica) {
                     task.abort();
@@ -148,7 +149,7 @@ impl Replicas {
                     link.offer(&self.health_check());
                     while let Some((report, _)) = link.receive().await {
                         self.update(|directory| directory.reported(id, link.cluster(), report));
-                        // The link is from before this process knew its cluster.
+                        // This link was opened before the process knew its cluster, and leads to another one. Close it.
                         if self.cluster().is_some_and(|own| own != *link.cluster()) {
                             break;
                         }
@@ -176,7 +177,9 @@ impl Replicas {
                 }
                 link.offer(&self.health_check());
             }
-            // A follower needs a moment to notice that its leader is gone, so one check proves nothing.
+            // If a frontend cannot reach the leader but a follower can, the frontend asks that follower to take over.
+            // It waits for two such checks in a row, because a follower needs a moment to notice that its leader is
+            // gone.
             let unreachable = if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { None };
             checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_u64 };
             was_unreachable = unreachable;
@@ -190,7 +193,7 @@ impl Replicas {
                         "cannot reach the leader, but replica {follower} can; asking it to take over"
                     );
                 }
-                // The leader decides, because other frontends may reach it.
+                // This is only a request. The current leader decides, because other frontends may still reach it.
                 link.offer(&ToReplica::Lead);
             }
         }
@@ -236,7 +239,7 @@ impl Replicas {
 
     /// Tells the replicas that this frontend stops, and waits until they have closed their links.
     pub async fn leave(&self) {
-        // Otherwise the next link would announce it again.
+        // Forget the public address first. Otherwise a link that opens later would announce this frontend again.
         *self.public.lock() = None;
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for link in &links {

@@ -14,14 +14,15 @@ static SLOTS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let slot = SLOTS.acquire().await.expect("the slots are never closed");
     let done = spawn_blocking(move || {
-        // Held until the work is done, even if the caller is dropped before.
+        // The thread holds the slot until the work is done, even if the caller has been dropped by then.
         let _slot = slot;
         work()
     });
     match done.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
+        // `work` has panicked, so continue that panic in the caller.
         Err(Ok(panic)) => resume_unwind(panic),
-        // The runtime is shutting down and drops this task.
+        // The work was cancelled because the runtime is shutting down. Wait here until the runtime drops this task too.
         Err(Err(_)) => future::pending().await,
     }
 }

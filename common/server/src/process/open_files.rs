@@ -31,6 +31,7 @@ pub fn percent(part: u64) -> usize {
     usize::try_from(files).unwrap_or(usize::MAX)
 }
 
+/// Returns the current (soft) limit of open files, or `u64::MAX` if it cannot be read.
 fn limit() -> u64 {
     rlimit::Resource::NOFILE.get_soft().unwrap_or(u64::MAX)
 }

@@ -42,6 +42,7 @@ pub fn refuse(error: &clap::Error) -> ! {
     if let Err(error) = printed {
         note(error);
     }
+    // Help goes to standard output, and clap's exit code for it is 0. Exit with 1 if the help could not be written.
     std::process::exit(if !error.use_stderr() && report_failure() { 1 } else { error.exit_code() })
 }
 

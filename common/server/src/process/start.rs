@@ -110,7 +110,8 @@ impl CommonArgs {
         let logs = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(|| &LOGS)
-            // They would block if standard error does.
+            // Do not let the logger report its own errors. It would write them directly to standard error, which can
+            // block.
             .log_internal_errors(false)
             .with_ansi(
                 std::io::stderr().is_terminal()
@@ -166,6 +167,7 @@ pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Resu
 /// looks healthy there, while all other machines get "connection refused".
 pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) {
     let host = address.host();
+    // An IP address, or a name with `localhost` in it, shows that the operator has chosen loopback on purpose.
     let is_meant = address.ip().is_some() || host.split('.').any(|label| label.eq_ignore_ascii_case("localhost"));
     if resolved.is_loopback() && !is_meant {
         tracing::warn!(
@@ -202,7 +204,7 @@ where
             let traces =
                 endpoint.map(|endpoint| Traces::start(tls::http_client(), endpoint, common.trace_ratio)).transpose()?;
             let result = match run(shutdown.clone()).await {
-                // Whoever has asked this process to stop does not want it back.
+                // The process was asked to stop anyway, so it exits normally instead of restarting.
                 Err(error) if error.is::<Replaced>() && shutdown.is_cancelled() => Ok(()),
                 result => result,
             };
@@ -252,19 +254,20 @@ fn end_process(code: i32) -> ! {
 pub fn restart_now() -> std::io::Error {
     LOGS.flush();
     let mut arguments = std::env::args_os();
-    // Not `current_exe`, which names a deleted file after the program was upgraded.
+    // Run the program under the name with which it was started. `current_exe` would name a deleted file after an
+    // upgrade.
     Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
 }
 
 /// Aggregates the samples of histograms, which would otherwise fill the memory until the next `GET /metrics`.
 ///
-/// This also keeps one thread for blocking work alive. Without any thread, tokio panics when the system refuses a new one.
-/// With one, the work waits for it.
+/// This also keeps one thread for blocking work alive. If the system refuses to create a thread and tokio has no such
+/// thread at all, tokio panics. If it has one, the work just waits for that thread.
 async fn upkeep_metrics() {
     let mut ticks = super::clock::ticks(METRICS_UPKEEP_EVERY);
     loop {
         ticks.tick().await;
-        // Fails only if the upkeep panics. The next one may succeed.
+        // This fails only if the upkeep panics. We ignore that, because the next upkeep may succeed.
         let _ = tokio::task::spawn_blocking(|| metrics_handle().run_upkeep()).await;
     }
 }

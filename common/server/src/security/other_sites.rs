@@ -52,6 +52,7 @@ pub(crate) enum AllowedHosts {
 }
 
 impl AllowedHosts {
+    /// Whether the listener accepts this value of the header `Host`. A port in the value is ignored.
     fn contains(&self, host: &str) -> bool {
         let Self::LocalOr(known) = self else { return true };
         let name = name_in(host);
@@ -62,11 +63,12 @@ impl AllowedHosts {
 /// Returns the reason if the request comes from another website. Only a public listener has pages of its own.
 pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) -> Result<(), &'static str> {
     let headers = request.headers();
-    // A browser always sends this header.
+    // Only a wrong `Host` is rejected here. A request without that header cannot come from a browser.
     if headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| hosts.contains(host))) {
         return Err("unknown host name; use localhost or an IP address, or set frontend.public_name to this name");
     }
-    // An image in a foreign page is a `GET` without `Origin`, and could start a backup. A visitor may follow a link.
+    // A foreign page can load an internal URL as an image, which is a `GET` without `Origin` and could start a backup.
+    // So reject cross-site requests, except when the visitor follows a link (`document`).
     let is = |name, value| headers.get(name).is_some_and(|found| found == value);
     if !is_public && is("sec-fetch-site", "cross-site") && !is("sec-fetch-dest", "document") {
         return Err("other websites cannot use this listener");

@@ -22,6 +22,7 @@ pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T
     Ok(())
 }
 
+/// Calls `reload` at each SIGHUP and every `RELOAD_EVERY`, until the last strong reference to `files` is dropped.
 async fn reload_loop<T: Send + Sync + 'static>(files: Weak<T>, reload: fn(&T), mut hangup: Signal) {
     loop {
         tokio::select! {
@@ -37,11 +38,13 @@ async fn reload_loop<T: Send + Sync + 'static>(files: Weak<T>, reload: fn(&T), m
 /// A value `T` that was parsed from the content `C` of files.
 #[derive(Debug)]
 pub(crate) struct Reloaded<C, T> {
+    /// The content from which `current` was parsed. A reload compares it with the files to detect a change.
     loaded: Mutex<C>,
     current: RwLock<T>,
 }
 
 impl<C: PartialEq, T: Clone> Reloaded<C, T> {
+    /// Stores the first `value`, together with the file `content` from which it was parsed.
     pub(crate) fn new(content: C, value: T) -> Self {
         Self { loaded: Mutex::new(content), current: RwLock::new(value) }
     }

@@ -76,7 +76,7 @@ impl DataDir {
             bail!("folder {shown} not found");
         }
         let marker = path.join(MARKER);
-        // Not `exists`, which returns false if this user may not read the directory.
+        // Use `try_exists`, because `exists` would also return false if this user may not read the directory.
         if !marker.try_exists().with_context(|| format!("cannot read {}", marker.display()))? {
             bail!("{shown} is not a data directory{}", contained_replicas(path));
         }
@@ -89,7 +89,8 @@ impl DataDir {
     pub fn lock_stopped(path: &Path) -> Result<Self> {
         let shown = path.display();
         let lock = match File::open(path.join(LOCK)) {
-            // A copy may lack this file. A running process would have created it.
+            // A copy of a data directory may lack the lock file. A running process would have created that file, so no
+            // process uses the directory, and we continue without a lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self { path: path.to_owned(), _lock: None });
             }
@@ -131,7 +132,8 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 /// much.
 fn restrict_permissions(path: &Path) {
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o777 & !PRIVATE != 0) {
-        // Fails if the directory belongs to another user. This process may then need the permissions itself.
+        // This fails if the directory belongs to another user. We ignore the error, because this process may then
+        // depend on the wider permissions itself.
         let _ = fs::set_permissions(path, Permissions::from_mode(PRIVATE));
     }
 }
@@ -151,10 +153,10 @@ fn contained_replicas(path: &Path) -> String {
     if names.is_empty() { String::new() } else { format!("; name one of the folders in it: {}", names.join(", ")) }
 }
 
-/// Rejects a folder with files of other programs.
+/// Fails if the folder `path` has no `marker` file but has other files, which then belong to some other program.
 fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
     let shown = path.display();
-    // Files of a first start that was interrupted before it wrote the marker.
+    // These files are allowed, because a first start leaves them if it is interrupted before it writes the marker.
     let leftovers = [Path::new(LOCK).to_owned(), draft_of(Path::new(MARKER))];
     let foreign = fs::read_dir(path)
         .with_context(|| format!("cannot read the data directory {shown}"))?
@@ -182,6 +184,7 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
     }
     let found = found.trim();
     let shown = path.display();
+    // The pair says whether the marker names the right kind of process, and which format number it has.
     match found.rsplit_once(" format ").map(|(found_kind, number)| (found_kind == kind, number.parse::<u32>())) {
         Some((true, Ok(number))) => {
             let version = if number > format { "a newer version" } else { "an older version" };
@@ -210,9 +213,11 @@ pub fn write_durably(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let draft = draft_of(path);
     let mut file = File::create(&draft)?;
-    // After a failed sync, nobody knows what the file holds. The next attempt gets a new one.
+    // If the write or the sync fails, the content of the draft is unknown. Delete it, so that the next attempt starts
+    // with a new file.
     file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&draft)))?;
     fs::rename(&draft, path)?;
+    // Sync the folder too, so that the rename survives a crash.
     File::open(folder)?.sync_all()
 }
 

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::telemetry::warnings::{self, Topic};
 
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// The most that one compaction of RocksDB writes before it deletes its input, with our settings.
+/// The maximum number of bytes that one compaction of RocksDB writes before it deletes its input, with our settings.
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 /// With this much free space, even a large disk causes no warning. It is enough for more than 20 million orders.
 const PLENTY_BYTES: u64 = 5 << 30;
-/// The fewest free inodes with which a disk counts as having room. Each file takes one, and this many are enough to
-/// flush both databases and to create a checkpoint.
+/// The minimum number of free inodes with which a disk counts as having room. Each file takes one, and this many are
+/// enough to flush both databases and to create a checkpoint.
 const INODES_MIN: u64 = 64;
 const PLENTY_INODES: u64 = 1_000;
 
@@ -68,7 +68,8 @@ impl Space {
     /// Rates the free space for a database of `stored` bytes. `has_reserve` says whether the reserve file is allocated
     /// now.
     fn room(self, stored: u64, has_reserve: bool) -> Room {
-        // A quarter more than the reserve takes, or the next few writes would give it up again.
+        // If the reserve is not allocated, there must also be space for it, plus a quarter. Without that quarter, the
+        // next few writes would make us give the reserve up again.
         let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
         if self.free_inodes < INODES_MIN / 2 {
             Room::Exhausted
@@ -99,10 +100,11 @@ impl Space {
 /// Whether the disk of `folder` has enough free space for a replica with `stored` bytes of data to keep taking trades.
 /// This call blocks.
 pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
+    // `true` rates the disk as if the reserve were already allocated. A disk of unknown size counts as having room.
     Space::of(folder).is_none_or(|space| space.room(stored, true) == Room::Enough)
 }
 
-/// Warns if the disk is nearly full. For a process that keeps no reserve. Blocks.
+/// Warns if the disk of `folder` is nearly full. This is for a process that keeps no reserve. This call blocks.
 pub fn warn_if_low(folder: &Path) {
     warnings::set(Topic::Disk, "", Space::of(folder).and_then(|space| space.warning(0)));
 }
@@ -127,6 +129,7 @@ impl Disk {
         warnings::set(Topic::Disk, "", space.warning(stored));
         let room = space.room(stored, self.reserve.is_some());
         if room != Room::Enough {
+            // Closing the reserve file frees its space, because the file has no name.
             self.reserve = None;
         } else if self.reserve.is_none() {
             self.reserve = self.allocate(space.reserve());
@@ -139,7 +142,8 @@ impl Disk {
         let path = self.folder.join("reserve");
         let file = File::create(&path).ok()?;
         fs::remove_file(path).ok()?;
-        // Not every file system can. The margin still protects against the writes of this process.
+        // Not every file system can allocate space in advance, so a failure is ignored. The margin of free space still
+        // protects against the writes of this process.
         let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
         Some(file)
     }

@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The most files that the manifest of a snapshot may list.
+/// The maximum number of files that the manifest of a snapshot may list.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 const READ_BYTES: usize = 256 * 1024;
 

@@ -26,6 +26,8 @@ impl RateLimit {
         self.allows_at(Instant::now())
     }
 
+    /// Counts one log line at the time `now`. Returns `None` if the line must be suppressed. Otherwise returns the
+    /// number of suppressed lines to report, which is 0 except for the first line of a new interval.
     fn allows_at(&self, now: Instant) -> Option<u64> {
         let mut current = self.current.lock();
         if let Some((began, lines)) = &mut *current
@@ -34,6 +36,7 @@ impl RateLimit {
             *lines += 1;
             return if *lines <= self.lines_max { Some(0) } else { None };
         }
+        // This line begins a new interval, and reports how many lines of the previous one were over the limit.
         let previous = current.replace((now, 1));
         Some(previous.map_or(0, |(_, lines)| lines.saturating_sub(self.lines_max)))
     }

@@ -48,11 +48,11 @@ impl Logs {
         Self { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 
-    /// Starts the thread and installs a panic hook that logs.
+    /// Starts the thread that writes the queued lines, and makes panics go through this queue too.
     pub(crate) fn start(&'static self) -> io::Result<()> {
         thread::Builder::new().name("logs".into()).spawn(|| self.write_to(io::stderr()))?;
         self.queue().is_started = true;
-        // The default hook would block if standard error does.
+        // Replace the default panic hook, which writes directly to standard error and could block there.
         std::panic::set_hook(Box::new(log_panic));
         Ok(())
     }
@@ -71,6 +71,7 @@ impl Logs {
         drop(self.changed.wait_timeout_while(self.queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
     }
 
+    /// Locks the queue. A poisoned lock is used anyway, because logging must still work after a panic.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -101,7 +102,8 @@ impl Logs {
             };
             drop(queue);
             let bytes = line.len();
-            // A full disk has cut off the previous line. Without a line break, this one would be unreadable too.
+            // If the previous line was cut off, for example by a full disk, end it first, so that this line stays
+            // readable.
             if ends_within_line {
                 line.insert(0, b'\n');
             }
@@ -127,6 +129,7 @@ impl Logs {
 
 /// Each call writes one line.
 impl Write for &Logs {
+    /// Queues `line`, or drops it if the queue is full. Reports success in both cases, so that logging never fails.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.push(line, QUEUE_BYTES_MAX);
         Ok(line.len())
@@ -156,7 +159,7 @@ fn write_whole(out: &mut impl Write, line: &[u8]) -> usize {
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");
-    // Only captured if RUST_BACKTRACE is set.
+    // The backtrace is captured only if RUST_BACKTRACE is set.
     let backtrace = Backtrace::capture();
     match backtrace.status() {
         BacktraceStatus::Captured => tracing::error!("thread '{name}' {panic}\n{backtrace}"),

@@ -41,9 +41,10 @@ pub struct Metric {
     /// The key under which the metric is registered if it has no labels. It is kept because it caches the hash of the
     /// name.
     key: Key,
-    /// The handle of a counter without labels; the next field is the same for a histogram. They are kept because
-    /// looking up a handle takes longer than recording a value.
+    /// The cached handle, if this metric is a counter without labels. It is kept because looking up a handle takes
+    /// longer than recording a value.
     counter: OnceLock<Counter>,
+    /// The cached handle, if this metric is a histogram without labels.
     histogram: OnceLock<Histogram>,
 }
 
@@ -84,7 +85,7 @@ impl Metric {
     /// The counter of a metric that has no labels.
     pub fn counter(&self) -> Counter {
         let register = || {
-            // Without the recorder, the counts would be lost forever.
+            // Install the global recorder first. A handle that is created without it would discard all counts forever.
             metrics_handle();
             self.counter_of(&[])
         };
@@ -111,7 +112,7 @@ impl Metric {
     /// The histogram of a metric that has no labels.
     pub fn histogram(&self) -> &Histogram {
         self.histogram.get_or_init(|| {
-            // Without the recorder, the values would be lost forever.
+            // Install the global recorder first. A handle that is created without it would discard all values forever.
             metrics_handle();
             self.histogram_of(&[])
         })
@@ -148,7 +149,8 @@ impl Metric {
         });
     }
 
-    /// Creates the metric with the value 0. A rate over a counter that appears with its first event would miss that event.
+    /// Registers a metric without labels, so that it is exported with the value 0 from the start. If a counter appeared
+    /// only with its first event, a rate over that counter would miss the event.
     fn create(&self) {
         match self.kind {
             MetricKind::Counter => drop(self.counter()),
@@ -178,6 +180,7 @@ pub fn metrics_handle() -> &'static PrometheusHandle {
 /// Registers the metrics in `tables`, and those that all processes have. Call it at the start of a process, because
 /// values that are recorded earlier can be lost.
 pub fn begin(tables: &[&[&'static Metric]]) {
+    // This call installs the global recorder, with which the metrics are then registered.
     metrics_handle();
     for metric in tables.iter().copied().chain([SERVICE]).flatten() {
         metric.describe();

@@ -25,8 +25,9 @@ impl RequestId {
         Self(HeaderValue::from_str(text).expect("a UUID is ASCII"))
     }
 
-    /// The sender's id, or `None` if it is invalid. Copies the bytes, because the header would keep the buffer of its
-    /// connection in memory.
+    /// Validates a request id that a client or another process has sent. Returns `None` if it is empty, longer than
+    /// `bytes_max`, or not valid ASCII for a header. The bytes are copied, because the original header would keep the
+    /// buffer of its connection in memory.
     pub(crate) fn from_sender(id: &[u8], bytes_max: usize) -> Option<Self> {
         if id.is_empty() || id.len() > bytes_max || !id.is_ascii() {
             return None;

@@ -28,7 +28,7 @@ use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
 
 /// The header that passes a trace on (W3C Trace Context).
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// The most links to other traces that the span of a combined call gets.
+/// The maximum number of links to other traces in the span of a combined call.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a process waits at its end until the last spans are sent.
@@ -43,6 +43,7 @@ pub struct TracePoint(SpanContext);
 impl TracePoint {
     /// Parses the `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if traces are off.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
+        // The tracer is set only if traces are on.
         TRACER.get()?;
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
@@ -55,11 +56,13 @@ impl TracePoint {
         let trace = parts.next()?;
         let span = parts.next()?;
         let flags = parts.next()?;
+        // The header has the form `00-TRACE-SPAN-FLAGS`, with 32, 16 and 2 hexadecimal digits.
         let is_known =
             version == "00" && parts.next().is_none() && (trace.len(), span.len(), flags.len()) == (32, 16, 2);
         let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
         let trace = TraceId::from_hex(trace).ok()?;
         let span = SpanId::from_hex(span).ok()?;
+        // `true` marks the context as received from another process.
         let context = SpanContext::new(trace, span, flags, true, TraceState::NONE);
         if is_known && context.is_valid() && context.is_sampled() { Some(Self(context)) } else { None }
     }
@@ -94,11 +97,14 @@ impl Span {
     /// Starts a new trace for a request, and returns its first span. Returns `None` if traces are off or the request is
     /// not in the sample.
     pub(crate) fn begin(name: &'static str) -> Option<Self> {
+        // The tracer is set only if traces are on.
         TRACER.get()?;
         Self::start(builder(name, SpanKind::Server), &opentelemetry::Context::new())
     }
 
-    /// Continues the trace of the process that sent the request.
+    /// Starts the span that measures how this process handles an incoming request. `parent` is the position in the
+    /// trace that the caller has sent with the request, and the new span becomes its child. Returns `None` if traces
+    /// are off.
     pub(crate) fn serve(name: &'static str, parent: &TracePoint) -> Option<Self> {
         Self::under(builder(name, SpanKind::Server), parent)
     }
@@ -114,6 +120,8 @@ impl Span {
         Self::of_kind(name, SpanKind::Client, parents)
     }
 
+    /// Starts a span as a child of the first of the `parents`, with links to at most `LINKS_MAX` of the others. Returns
+    /// `None` if there are no parents or traces are off.
     fn of_kind(name: &'static str, kind: SpanKind, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
         TRACER.get()?;
         let mut parents = parents.into_iter();
@@ -127,6 +135,7 @@ impl Span {
     pub fn note(name: &'static str, parent: &TracePoint, duration: Duration, shared: Option<&TracePoint>) {
         let links = shared.map(|shared| Link::with_context(shared.0.clone())).into_iter().collect();
         let start = SystemTime::now() - duration;
+        // The span starts in the past, and dropping it ends it now.
         drop(Self::under(builder(name, SpanKind::Internal).with_start_time(start).with_links(links), parent));
     }
 
@@ -135,6 +144,7 @@ impl Span {
         Self::start(span, &opentelemetry::Context::new().with_remote_span_context(parent.0.clone()))
     }
 
+    /// Starts `span` within the context `parent`. Returns `None` if traces are off, or the trace is not in the sample.
     fn start(span: SpanBuilder, parent: &opentelemetry::Context) -> Option<Self> {
         let span = span.start_with_context(TRACER.get()?, parent);
         if span.span_context().is_sampled() { Some(Self(span)) } else { None }
@@ -188,8 +198,10 @@ impl Traces {
 
     /// Sends the remaining spans.
     pub(crate) async fn stop(self) {
-        // On another thread, because the runtime sends them, and may have only one.
+        // The shutdown blocks until the spans are sent, so it runs on another thread. The runtime does the sending, and
+        // may have only one thread.
         let stopping = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT));
+        // From the outside in, the three results are those of the timeout, the thread and the shutdown itself.
         match tokio::time::timeout(FLUSH_TIMEOUT, stopping).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => tracing::warn!(%error, "the last traces may be missing"),
@@ -213,6 +225,7 @@ struct OnRuntime {
 }
 
 impl SpanExporter for OnRuntime {
+    /// Sends a batch of spans in a task on the tokio runtime, and waits for it. A failure is counted and logged.
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exporter = Arc::clone(&self.exporter);
         let sent = self.runtime.spawn(async move { exporter.export(batch).await }).await;
@@ -224,6 +237,8 @@ impl SpanExporter for OnRuntime {
         result
     }
 
+    /// Passes the description of this process, such as its name, to the exporter. OpenTelemetry calls this before the
+    /// first export, when the exporter is not shared yet.
     fn set_resource(&mut self, resource: &Resource) {
         if let Some(exporter) = Arc::get_mut(&mut self.exporter) {
             exporter.set_resource(resource);

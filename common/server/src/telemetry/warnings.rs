@@ -27,6 +27,7 @@ pub enum Topic {
 }
 
 impl Topic {
+    /// Returns the gauge that counts the current warnings of this topic.
     fn gauge(self) -> Gauge {
         WARNINGS.gauge_of(&[&format!("{self:?}").to_lowercase()])
     }
@@ -47,7 +48,8 @@ static CURRENT: Mutex<BTreeMap<(Topic, String), String>> = Mutex::new(BTreeMap::
 pub fn set(topic: Topic, subject: &str, text: Option<String>) {
     let mut current = CURRENT.lock();
     let key = (topic, subject.to_owned());
-    // Numbers, such as the free space of a disk, change all the time, and would fill the log.
+    // Compare the texts without their digits. Numbers such as the free space of a disk change all the time, and logging
+    // each change would fill the log.
     let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
     match text {
         Some(text) => {

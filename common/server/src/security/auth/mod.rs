@@ -211,7 +211,7 @@ impl Auth {
         let token = match (values.next(), values.next()) {
             (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(Sender::Anonymous),
             (Some(header), None) => bearer(header.as_bytes()),
-            // With two headers, a proxy could have checked another one than we do.
+            // Reject a missing header, and also a repeated one: a proxy could have checked the other of the two tokens.
             _ => None,
         };
         let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);
@@ -232,6 +232,7 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
     if scheme.eq_ignore_ascii_case(b"bearer ") { Some(token.trim_ascii()) } else { None }
 }
 
+/// Reads the tokens file. Invalid UTF-8 is replaced instead of rejected, so that the other entries can still be used.
 fn read(file: &str) -> Result<String> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read the tokens file {file}"))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -250,6 +251,8 @@ pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
 }
 
 impl TokensFile {
+    /// Reads the tokens file again, uses its content if that has changed, and updates the warning about expiring
+    /// tokens.
     fn reload(&self) {
         let file = self.file.as_str();
         self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));

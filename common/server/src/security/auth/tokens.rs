@@ -15,7 +15,8 @@ use time::{Date, Duration, OffsetDateTime};
 use toml::value::Datetime;
 use utoipa::ToSchema;
 
-/// The most tokens that the file may have. Each process reads the whole file again every few seconds.
+/// The maximum number of tokens in the file. There is a limit because each process reads the whole file again every few
+/// seconds.
 const TOKENS_MAX: usize = 1_000;
 /// How long before a client's last token expires the operator is warned.
 const EXPIRY_WARNING: Duration = Duration::days(14);
@@ -78,8 +79,9 @@ pub struct Token {
 }
 
 impl Token {
+    /// Whether the token's scopes include the permission `wanted`.
     pub(super) fn permits(&self, wanted: Permission) -> bool {
-        // Every token has a scope, and each includes reading.
+        // Every token has at least one scope, and every scope includes reading.
         wanted == Permission::Read || self.scopes.contains(&wanted)
     }
 
@@ -127,6 +129,8 @@ impl Tokens {
         if let Ok(tokens) = Self::parse(text) {
             return (tokens, Vec::new());
         }
+        // Split the text before each line that begins with '[', so that each entry can be parsed alone. An element of
+        // `entries` is the number of an entry's first line, and the entry's text.
         let mut entries = vec![(1, String::new())];
         for (number, line) in (1..).zip(text.split_inclusive('\n')) {
             if line.trim_start().starts_with('[') {
@@ -134,7 +138,8 @@ impl Tokens {
             }
             entries.last_mut().expect("there is a first one").1 += line;
         }
-        // A stray header must not cut `account` or `expires` off an entry, which would then be valid with more rights.
+        // A piece without `name` or `hash` is not an entry, so join it to the piece before it. Otherwise a stray header
+        // could cut `account` or `expires` off an entry, which would then be valid with more rights.
         entries.dedup_by(|(_, later), (_, first)| {
             let is_stray =
                 !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
@@ -164,6 +169,7 @@ impl Tokens {
         if !self.0.values().any(|token| token.is_valid()) {
             return Some("no token is valid, so nobody can trade; add one to the tokens file".into());
         }
+        // For each name, find the day on which the last of its tokens expires.
         let mut ends = BTreeMap::new();
         for token in self.0.values().filter(|token| token.is_valid() && token.account.is_none()) {
             let end = ends.entry(token.name.as_str()).or_insert(Date::MIN);
@@ -177,8 +183,8 @@ impl Tokens {
 
     /// Finds a valid token by its text.
     pub(super) fn find(&self, text: &[u8]) -> Option<&Arc<Token>> {
-        // The duration depends only on the hash, so it does not tell an attacker how close a guess is to a token.
-        // `blake3::Hash` also compares in constant time.
+        // The time that this lookup takes depends only on the hash, so it does not tell an attacker how close a guess
+        // is to a token. `blake3::Hash` also compares in constant time.
         self.0.get(&blake3::hash(text)).filter(|token| token.is_valid())
     }
 }

@@ -39,7 +39,8 @@ impl Verifiers {
     /// Verifies a chain as a client certificate. If the chain names an identity, also verifies it as a server
     /// certificate for that identity. `chain` must not be empty.
     fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-        // Each process is both a server and a client.
+        // Each process is both a server and a client, so its certificate must be valid for both uses. `chain[0]` is the
+        // holder's certificate, the rest are intermediates, and `&[]` says that there is no OCSP response.
         if let Some(process) = Identity::of(&chain[0]) {
             let name = ServerName::try_from(process.dns_name()).expect("processes have valid names");
             self.of_servers.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now())?;
@@ -47,6 +48,7 @@ impl Verifiers {
         self.of_clients.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map(drop)
     }
 
+    /// Publishes the earliest expiry of the CA certificates in `file` as a metric, and warns if it is near.
     fn report_expiry(&self, file: &str) {
         if let Some(not_after) = self.not_after {
             expiry::report(file, not_after);
@@ -81,6 +83,7 @@ impl Verifiers {
 }
 
 impl Authority {
+    /// Reads the CA certificates from the PEM file at the path `file`, and reports when they expire.
     pub(super) fn load(file: String) -> Result<Self> {
         let content = pem::read(&file)?;
         let verifiers = Verifiers::read(&file, &content)?;
@@ -102,6 +105,7 @@ impl Authority {
         let file = self.file.as_str();
         let parse = |content: &Vec<u8>| {
             let new = Verifiers::read(file, content)?;
+            // If even the current CA certificates reject `own`, the new ones cannot make things worse, so accept them.
             if self.check(own).is_ok() {
                 new.check(own).context(
                     "they would reject the certificate of this process; replace an authority in steps \

@@ -14,7 +14,11 @@ use super::{Stream, authority::Authority, client_config, http_client, http_clien
 pub struct Connector(Option<Arc<ClientConfig>>);
 
 impl Connector {
+    /// Creates a connector that verifies servers against `authority`, and presents the certificate `own` if there is
+    /// one.
     pub(super) fn of(authority: &Arc<Authority>, own: Option<&Arc<ReloadingKey>>) -> Self {
+        // rustls calls every custom verifier "dangerous". Ours does the standard checks, with CA certificates that can
+        // be reloaded.
         let config = client_config().dangerous().with_custom_certificate_verifier(Arc::clone(authority) as _);
         Self(Some(Arc::new(match own {
             Some(key) => config.with_client_cert_resolver(Arc::clone(key) as _),

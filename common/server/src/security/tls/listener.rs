@@ -19,8 +19,8 @@ use crate::security::other_sites::{AllowedHosts, ClusterNames};
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// The most bytes that a connection buffers for a client that does not read. This is one TLS record, a quarter of the
-/// default of rustls.
+/// The maximum number of bytes that a connection buffers for a client that does not read. This is one TLS record, a
+/// quarter of the default of rustls.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
 /// A TCP listener, with the TLS settings and the host names that apply to its connections.
@@ -38,11 +38,14 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
+    /// Creates a listener without TLS. `names` and the bound address decide which values of `Host` it accepts.
     pub(super) fn plain(listener: TcpListener, names: &ClusterNames) -> Self {
         let address = listener.local_addr().map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
         Self { listener, acceptor: None, hosts: names.allowed_at(address) }
     }
 
+    /// Creates a listener with TLS. If `identifies_peers` is set, a client's certificate must name an identity. Any
+    /// `Host` is accepted, because clients check the name against our certificate themselves.
     pub(super) fn with_tls(listener: TcpListener, config: Arc<ServerConfig>, identifies_peers: bool) -> Self {
         Self { listener, acceptor: Some(TlsAcceptor { config, identifies_peers }), hosts: AllowedHosts::Any }
     }
@@ -98,6 +101,8 @@ impl TlsAcceptor {
         timeout(time_max, self.handshake(stream)).await.map_err(late)?
     }
 
+    /// Performs the handshake without a time limit. Looks at the first byte beforehand, without consuming it, so that a
+    /// client that speaks plain HTTP can still get a readable error.
     async fn handshake(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE_RECORD {
@@ -106,11 +111,13 @@ impl TlsAcceptor {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config));
         let stream =
             acceptor.accept_with(stream, |connection| connection.set_buffer_limit(Some(UNSENT_BYTES_MAX))).await?;
+        // `get_ref` returns the socket and the TLS session. The session has the client's certificate.
         let peer = if self.identifies_peers { Some(Peer(identity_of(stream.get_ref().1)?)) } else { None };
         Ok((stream.into(), peer))
     }
 }
 
+/// Returns the identity that the client's certificate names. Fails with `PermissionDenied` if it names none.
 fn identity_of(connection: &rustls::ServerConnection) -> io::Result<Identity> {
     let certificate = connection.peer_certificates().and_then(|chain| chain.first());
     let identity = certificate.and_then(Identity::of);

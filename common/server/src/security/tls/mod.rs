@@ -71,6 +71,7 @@ use crate::{
 /// A connection without TLS (left) or with it (right), for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
+/// Returns the implementation of the cryptography for all TLS connections, which is `ring`.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -82,16 +83,19 @@ pub fn http_client() -> reqwest::ClientBuilder {
     http_client_with(config)
 }
 
+/// Returns a builder for an HTTP client with these TLS settings, our DNS cache, and no proxy.
 fn http_client_with(config: ClientConfig) -> reqwest::ClientBuilder {
     reqwest::Client::builder().no_proxy().dns_resolver(dns::Resolver).tls_backend_preconfigured(config)
 }
 
+/// Begins the TLS settings of a client. The caller must add how servers are verified.
 fn client_config() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
 }
 
+/// Begins the TLS settings of a server. The caller must add how clients are verified.
 fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier> {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -155,6 +159,7 @@ impl Tls {
         let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let verifier = Arc::clone(&files.authority);
         let config = without_resumption(server_config().with_client_cert_verifier(verifier), &files.own);
+        // `true` makes the listener read each client's identity from its certificate.
         Listener::with_tls(listener, config, true)
     }
 
@@ -162,6 +167,7 @@ impl Tls {
     pub fn public(&self, listener: TcpListener) -> Listener {
         let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let config = without_resumption(server_config().with_no_client_auth(), &files.public);
+        // `false` says that clients have no identity for the listener to read.
         Listener::with_tls(listener, config, false)
     }
 
@@ -173,6 +179,8 @@ impl Tls {
 }
 
 impl Files {
+    /// Reloads the CA certificates, the certificate of this process and the public certificate, if their files have
+    /// changed. A new file that is invalid, or that would lock this process out, is ignored with a warning.
     fn reload(&self) {
         self.authority.reload(&self.own.current().cert);
         self.own.reload(|chain| self.authority.check(chain));
@@ -194,8 +202,8 @@ impl Files {
     }
 }
 
-/// Disables session resumption, so that every connection presents its certificate again. Clients are then locked out as
-/// soon as their CA is removed.
+/// Finishes the TLS settings of a server that presents `key`, and disables session resumption. Every connection must
+/// then present its certificate again, so a client cannot connect any more once its CA is removed.
 fn without_resumption(
     config: rustls::ConfigBuilder<ServerConfig, WantsServerCert>,
     key: &Arc<ReloadingKey>,

@@ -17,6 +17,7 @@ pub(super) fn certificates(file: &str, content: &[u8]) -> Result<Vec<Certificate
     Ok(found)
 }
 
+/// Parses the first private key in the PEM `content`. `file` is only for the error message.
 pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(content).with_context(|| format!("no private key in {file}"))
 }
@@ -25,7 +26,8 @@ pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>> 
 pub(super) fn warn_if_readable(file: &str) {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(metadata) = std::fs::metadata(Path::new(file)) else { return };
-    // Root can give a key to a service through its group. Kubernetes mounts secrets in this way.
+    // If root owns the key, its group may read it, because Kubernetes mounts secrets in this way. Otherwise only the
+    // owner may have any access.
     let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
     if metadata.mode() & forbidden != 0 {
         tracing::warn!(file, "other users can read this private key; restrict its permissions with: chmod 600");

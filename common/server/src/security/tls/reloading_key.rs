@@ -33,6 +33,8 @@ struct KeyFiles {
 }
 
 impl ReloadingKey {
+    /// Loads a certificate and its private key from these paths. If `process` is given, the certificate must name it.
+    /// Warns if other users can read the key, or if the certificate expires soon.
     pub(super) fn load(certificate: String, key: String, process: Option<Identity>) -> Result<Self> {
         let files = KeyFiles { certificate, key, process };
         let content = files.read()?;
@@ -64,6 +66,7 @@ impl ReloadingKey {
         self.report_expiry();
     }
 
+    /// Publishes the expiry of the current certificate as a metric, and warns if it is near.
     fn report_expiry(&self) {
         let not_after = expiry::not_after(&self.pair.current().cert[0]).expect("it was checked when it was loaded");
         expiry::report(&self.files.certificate, not_after);
@@ -71,16 +74,19 @@ impl ReloadingKey {
 }
 
 impl KeyFiles {
+    /// Returns the content of the certificate's file and of the key's file, in this order.
     fn read(&self) -> Result<[Vec<u8>; 2]> {
         Ok([pem::read(&self.certificate)?, pem::read(&self.key)?])
     }
 
+    /// Parses the content of the two files. Fails unless the certificate is usable, names the expected process, and
+    /// matches the private key.
     fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<CertifiedKey>> {
         let Self { certificate, key: key_file, .. } = self;
         let chain = pem::certificates(certificate, chain)?;
         let private = pem::key(key_file, key)?;
         let invalid = || format!("invalid certificate in {certificate}");
-        // Some well-formed certificates, such as those of X.509 version 1, are of no use to rustls.
+        // Check now that rustls can use the certificate. It rejects some well-formed ones, such as X.509 version 1.
         ParsedCertificate::try_from(&chain[0]).with_context(invalid)?;
         expiry::not_after(&chain[0]).with_context(invalid)?;
         self.require_identity(&chain[0])?;
