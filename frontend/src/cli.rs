@@ -22,7 +22,8 @@ use crate::{
     startup::{Listeners, Options, run},
 };
 
-/// The most frontends on one machine. The ports of further instances would collide with those of the order replicas.
+/// The maximum number of frontends on one machine. The ports of further instances would collide with those of the order
+/// replicas.
 const INSTANCES_MAX: i64 = 50;
 const THREADS_MAX: i64 = 1_024;
 /// The distance between the ports of one frontend and those of the next on the same machine.
@@ -87,7 +88,7 @@ struct Args {
 /// Runs the frontend with the arguments of the command line, and ends the process when it stops.
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
-    // One core is left to a replica on the same machine. On two cores, a second thread makes trades slower.
+    // By default, leave one core to a replica on the same machine. On two cores, a second thread makes trades slower.
     let spare_cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() - 1);
     let threads = NonZeroUsize::new(args.threads.map_or(spare_cores, usize::from)).unwrap_or(NonZeroUsize::MIN);
     main_with(&args.common, threads, async |shutdown| {
@@ -148,6 +149,7 @@ fn configured(args: &Args) -> Result<ClusterConfig> {
     Ok(config)
 }
 
+/// Returns the configured `address` with the port that frontend number `instance` (from 1) uses.
 fn of_instance(mut address: SocketAddr, instance: u16) -> Result<SocketAddr> {
     address.set_port(port_of_instance(address.port(), instance)?);
     Ok(address)

@@ -165,7 +165,8 @@ pub async fn run(
     let internal = serve(tls.internal(listeners.internal), internal_routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
-        // Lookups need the catalog until the last one has its response.
+        // The link to the catalog must stay open until the public listener has answered its last lookup. `drained` is
+        // cancelled at that moment, and ends the link.
         let drained = CancellationToken::new();
         let public = async {
             let _cancels = drained.clone().drop_guard();
@@ -176,14 +177,15 @@ pub async fn run(
             replicas.leave().await;
             public.and(internal).and(admin).context("a listener failed")
         };
-        // In a task of its own, so that a cache miss does not poll the listeners.
+        // The link runs in its own task, so that a cache miss does not also poll the listeners.
         let link = AbortOnDropHandle::new(tokio::spawn(link.run(drained.clone())));
         tokio::try_join!(listeners, async { link.await.context("the connection to the catalog failed") }).map(drop)
     };
     let result = tokio::select! {
         biased;
         result = serving => result,
-        // Open requests get no response. Their clients retry, and the next process judges them for the new cluster.
+        // A restored cluster has replaced ours, so stop at once, without answering the open requests. Their clients
+        // retry, and the restarted frontend handles them in the new cluster.
         replaced = replicas.run() => Err(replaced.into()),
         never = streams.run_poller() => match never {},
         // Exit, so that the process is restarted: without the gateway every trade would fail.
@@ -191,7 +193,8 @@ pub async fn run(
         // Without this task an open dashboard would show old data as if it were current.
         Some(ended) = ui_ended(ui_task.as_mut(), &shutdown) => Err(ended),
     };
-    // Connections that were aborted can still wait for it. Their clients can safely retry with the same keys.
+    // Stop the gateway, although requests may still be waiting for it. Their clients can safely retry with the same
+    // idempotency keys.
     gateway_task.abort();
     if let Some(task) = ui_task {
         task.abort();

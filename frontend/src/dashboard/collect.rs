@@ -67,6 +67,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
+    /// Creates a collector that asks the replicas and the catalog in `config`. It learns of further replicas later.
     pub(crate) fn new(
         gateway: Gateway,
         catalog: CatalogClient,
@@ -129,7 +130,8 @@ impl Collector {
         let steady: Vec<ReplicaReport> =
             reports.iter().map(|replica| ReplicaReport { leads_for: None, ..replica.clone() }).collect();
         let mut frontends = frontends::find(&reports, at_catalog.as_deref().ok());
-        // This frontend knows its own state sooner than the replicas do.
+        // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
+        // state sooner than the replicas do.
         if frontend.is_some() || !frontends.iter().any(|known| known.takes_trades) {
             frontends.push(FrontendReport::new("of this dashboard", frontend.clone()));
         }
@@ -197,6 +199,7 @@ impl Collector {
         )
         .await;
         if let Ok(mut raft) = raft {
+            // Keep only the newest events.
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
         }
@@ -209,6 +212,7 @@ impl Collector {
         limit + self.gateway.travel_time()
     }
 
+    /// Fetches `url` and returns the field `data` of its JSON response. The timeout is `limit` plus the travel time.
     async fn get<T>(&self, url: &str, limit: Duration) -> Result<T, CallError>
     where
         Data<T>: DeserializeOwned,
@@ -257,7 +261,8 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
     }
 }
 
-/// The number of orders on the leader, and whether all reachable voters agree on them.
+/// Returns the number of orders on the leader, and whether all reachable voters have the same digest. `number` is the
+/// last order that these digests cover.
 fn orders(replicas: &[ReplicaState], number: u64) -> Orders {
     let leader = newest_leader(replicas);
     let digests: Vec<Option<&str>> =

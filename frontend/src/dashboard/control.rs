@@ -31,7 +31,7 @@ const CONTROL_BODY_BYTES_MAX: usize = 1_024;
 const TOKEN_FILE: &str = "playground-token";
 /// Shorter tokens are rejected because they could be guessed.
 const TOKEN_BYTES_MIN: usize = 32;
-/// A restart waits until the process is ready.
+/// The time limit for a command. It is long because a restart waits until the process is ready.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(70);
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-playground-token");
 
@@ -180,6 +180,7 @@ impl Control {
     /// Returns the commands that make sense now for a process such as `replica-2` or `catalog`. It asks the operating
     /// system for the state of the process, because over the network a paused process looks like a slow one.
     pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
+        // Read the process id from its file, and look up that process. `None` means that there is no such process.
         let status = || {
             let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")))
                 .ok()?
@@ -188,6 +189,7 @@ impl Control {
                 .ok()?;
             let mut system = System::new().ok()?;
             let details = ProcessRefreshKind::nothing().without_tasks();
+            // `true` makes the library forget the process if it no longer exists.
             system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, details);
             Some(system.process(pid)?.status())
         };
@@ -208,6 +210,7 @@ impl Control {
             return Err(ApiFailure::new(ErrorKind::Overloaded, "another command is running; try again"));
         };
         let command = self.playground.command(&body);
+        // The command runs in its own task, which holds the lock, so that it continues if the browser disconnects.
         let waiting = tokio::spawn(async move {
             let _guard = guard;
             run_command(command).await

@@ -14,7 +14,7 @@ use super::model::ReplicaState;
 pub(crate) const FAILOVERS_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
-/// The most votes that are shown for one failover, and also the most overwrites of a log.
+/// The maximum number of votes that are shown for one failover. The same limit applies to overwrites of a log.
 const STEPS_OF_A_KIND_MAX: usize = 10;
 /// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
 /// other replicas keeps answering until the frontend hears of the new one.
@@ -76,7 +76,8 @@ pub(crate) struct Orders {
 pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, RaftEvent)> {
     let of = |replica: &ReplicaState| {
         let id = replica.id;
-        // Reversed, because the sort keeps the order of events within one millisecond.
+        // Take each replica's events newest first, because the sort below keeps the order of events that have the same
+        // millisecond.
         replica
             .events()
             .iter()
@@ -123,13 +124,16 @@ fn failover(
     orders: Orders,
 ) -> Failover {
     let elected = election.unix_ms as UnixMs;
+    // `before` selects the events of earlier terms that happened shortly before this election.
     let before = |event: &&(ReplicaId, RaftEvent)| {
         let at = event.1.unix_ms as UnixMs;
         event.1.term < election.term && at <= elected && elected - at <= CAUSE_BEFORE_MS
     };
     // Events before the previous election belong to an earlier failover.
     let older = events.iter().filter(before).take_while(|(_, event)| !event.is_election());
+    // The events are sorted newest first, so `last` finds the earliest cause.
     let cause = older.filter(|(_, event)| event.is_cause()).last();
+    // This finds the time of an event that the new leader has reported in its new term.
     let first_of_leader = |is_wanted: fn(&RaftEvent) -> bool| {
         let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_wanted(event));
         found.map(|(_, event)| event.unix_ms as UnixMs)
@@ -160,7 +164,8 @@ fn failover(
         leader,
         cause: cause.map(|(_, event)| event.what.clone()),
         suspected: cause.map(|(_, event)| event.unix_ms as UnixMs),
-        // A candidate notes its candidacy when its disk has stored it, perhaps after the first vote.
+        // A candidate records its candidacy only after storing it on disk, which can be after it has received the first
+        // vote. So we take the earlier of the two times.
         voted: first_of_leader(RaftEvent::is_candidacy).map(|at| first_vote.map_or(at, |vote| at.min(vote))),
         elected,
         votes: steps(&is_vote),
@@ -173,7 +178,8 @@ fn failover(
 
 /// Whether an election happened between the loss of the old leader and the discovery of the new one.
 fn is_during(outage: &ObservedOutage, leader: ReplicaId, elected: UnixMs) -> bool {
-    // Event times are rounded down to milliseconds.
+    // The election may seem to come before the last contact with the old leader. If the same replica was elected again,
+    // that is only rounding to milliseconds. Otherwise the old leader may have kept answering for a while.
     let margin_ms = if leader == outage.lost { 1.0 } else { CONTACT_AFTER_ELECTION_MS };
     elected >= outage.last_contact - margin_ms && outage.found.is_none_or(|found| elected <= found)
 }

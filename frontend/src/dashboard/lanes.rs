@@ -41,10 +41,12 @@ pub(crate) struct Lane<'a> {
 pub(crate) struct Lanes<'a>(pub(crate) Vec<Lane<'a>>);
 
 impl<'a> Lanes<'a> {
+    /// Creates one lane for each replica, with the newest known state of its log.
     pub(crate) fn of(replicas: &'a [ReplicaState]) -> Self {
         Self(replicas.iter().map(|replica| Lane { replica, log: newest_log(replica, replicas) }).collect())
     }
 
+    /// Iterates over the logs of all replicas that have reported one.
     fn logs(&self) -> impl Iterator<Item = &LogView> {
         self.0.iter().filter_map(|lane| lane.log.as_ref())
     }
@@ -56,7 +58,8 @@ impl<'a> Lanes<'a> {
 
     /// The highest term in any log, and the indexes around its first entry.
     pub(crate) fn around_newest_term(&self) -> Option<(u64, RangeInclusive<u64>)> {
-        // A log that has purged the first entries of the term names a later one.
+        // A log that has purged the first entries of the term reports a later start. So among the logs with the highest
+        // term, take the lowest index.
         let starts = self.logs().filter_map(|log| log.terms.last());
         let first = starts.max_by_key(|first| (first.term, std::cmp::Reverse(first.index)))?;
         Some((first.term, window(first.index.saturating_sub(BEFORE_TERM_ENTRIES))))
@@ -88,6 +91,7 @@ impl<'a> Lanes<'a> {
     }
 }
 
+/// Returns the range of `WINDOW_ENTRIES` log indexes that begins at `first`.
 fn window(first: u64) -> RangeInclusive<u64> {
     first..=first + WINDOW_ENTRIES - 1
 }
@@ -99,6 +103,7 @@ fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
     let own = replica.raft.as_ref()?;
     let mut log = own.log.clone();
     for leader in all.iter().filter_map(|other| other.raft.as_ref()).filter(|other| other.term == own.term) {
+        // `matched` is the last index that the leader knows this replica to have stored.
         let matched = leader.followers.iter().rfind(|follower| follower.id == own.id).and_then(|it| it.matched);
         let end = log.last.and_then(|last| log.entry(last));
         // Only a log that already continues with the leader's term can be extended without knowing what was truncated.

@@ -134,6 +134,8 @@ impl Ui {
             while self.is_watched() {
                 let started = Instant::now();
                 let view = collector.collect().await;
+                // `verbs` returns the buttons for a process. There are none unless the dashboard controls a local
+                // cluster.
                 let verbs = |process: &str| self.control.as_ref().map_or(&[][..], |control| control.verbs(process));
                 let parts = render::parts(&view, &verbs);
                 self.parts.send_modify(|known| known.update(parts));
@@ -157,13 +159,14 @@ impl Ui {
         self.wakeup.notify_one();
     }
 
-    /// Waits for current data, up to a timeout.
+    /// Makes sure that the collecting task runs, and waits until it has a recent update, or until a timeout has passed.
     async fn wait_until_current(&self) {
         self.register_visit();
         let is_current = |parts: &Parts| parts.updated_at.is_some_and(|at| at.elapsed() < STALE_AFTER);
         let _ = timeout(FIRST_UPDATE_TIMEOUT, self.parts.subscribe().wait_for(is_current)).await;
     }
 
+    /// Locks the map from each replica to its admin address.
     fn admins(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, String>> {
         self.admins.lock()
     }

@@ -89,6 +89,7 @@ impl ReplicaState {
         self.health.as_ref().is_ok_and(votes)
     }
 
+    /// The replica's current Raft term, or `None` if the replica did not answer.
     pub(crate) fn term(&self) -> Option<u64> {
         self.health.as_ref().ok().map(|health| health.term)
     }

@@ -27,6 +27,8 @@ impl Parts {
     pub(crate) fn update(&mut self, fresh: Vec<(&'static str, String)>) {
         self.updates += 1;
         self.updated_at = Some(Instant::now());
+        // Each entry pairs the number of the update that last changed a part with that part. An unchanged part keeps
+        // its entry, and so its old number.
         let known: BTreeMap<&str, &(u64, Part)> = self.parts.iter().map(|entry| (entry.1.name, entry)).collect();
         let entry = |(name, html): (&'static str, String)| match known.get(name) {
             Some(entry) if *entry.1.html == *html => (*entry).clone(),

@@ -52,6 +52,7 @@ fn asset(media_type: &'static str, text: &'static str) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, media_type)], text)
 }
 
+/// Adds the headers that forbid browsers to load foreign content, to guess media types, and to send a referrer.
 async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
@@ -84,7 +85,8 @@ async fn entry(
     let Some(admin) = admin else {
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("replica {replica} does not exist")));
     };
-    // An entry can hold a whole batch. This also keeps clients from taking all connections of the admin listener.
+    // Reserve memory first, because an entry can hold a whole batch of trades. This also limits concurrent fetches, so
+    // that clients cannot take all connections of the replica's admin listener.
     let _memory = ui.entries.reserve(2 * BATCH_BODY_BYTES_MAX).await?;
     Ok(match log_entry::fetch(&ui.caller, &admin, index, &sender).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),

@@ -35,7 +35,7 @@ pub(super) async fn events(State(ui): State<Arc<Ui>>, sender: Sender, headers: H
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();
     };
     ui.register_visit();
-    // An open stream would delay the shutdown.
+    // End the stream at the shutdown, which an open stream would otherwise delay.
     let events = updates(ui.parts.subscribe(), watcher, may_read).take_until(async move { shutdown.cancelled().await });
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()
 }
@@ -47,7 +47,10 @@ fn updates(
     watcher: Share,
     may_read: impl Fn() -> bool + Send,
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send {
+    // Mark the value as new, so that the first event does not wait for the next update.
     parts.mark_changed();
+    // `seen` is the number of the last update that this browser has received. `watcher` is only carried along, so that
+    // the stream keeps its place among the open dashboards.
     stream::unfold((watcher, parts, may_read, 0), async |(watcher, mut parts, may_read, seen)| {
         parts.changed().await.ok()?;
         if !may_read() {
@@ -62,6 +65,7 @@ fn updates(
     .flatten()
 }
 
+/// Wraps `message` as JSON in a server-sent event. The `Result` is the item type that axum expects of a stream.
 fn event(message: &impl Serialize) -> Result<Event, Infallible> {
     Ok(Event::default().data(serde_json::to_string(message).expect("a message can be serialized")))
 }

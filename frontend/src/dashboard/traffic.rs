@@ -21,10 +21,12 @@ impl Counters {
         Self(pairs.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect())
     }
 
+    /// Returns the value of a metric without labels, or 0 if the metric is missing.
     fn get(&self, metric: &Metric) -> f64 {
         self.0.get(metric.name).copied().unwrap_or(0.0)
     }
 
+    /// The number of lookups since the start, whether or not the cache has answered them.
     fn lookups(&self) -> f64 {
         self.get(&metrics::CACHE_HITS) + self.get(&metrics::CACHE_MISSES) + self.get(&metrics::CACHE_BYPASSES)
     }
@@ -59,11 +61,14 @@ impl Counters {
 /// for the median. The value is interpolated linearly within its bucket. Returns `None` if there were no requests, or
 /// if the quantile is above the last bound.
 fn quantile_ms(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Option<f64> {
+    // A bucket is a pair: an upper bound in seconds, and the number of requests that took at most that long.
     let earlier = |bound: f64| before.iter().find(|bucket| bucket.0 == bound).map_or(0.0, |bucket| bucket.1);
     let counts: Vec<(f64, f64)> = after.iter().map(|(bound, count)| (*bound, count - earlier(*bound))).collect();
+    // `wanted` is the rank of the request at the quantile. The last bucket counts all requests.
     let wanted = counts.last().map(|(_, all)| all * share).filter(|wanted| *wanted > 0.0)?;
     let at = counts.iter().position(|(_, count)| *count >= wanted)?;
     let (bound, count) = counts[at];
+    // `lower` and `below` are the bound and the count of the previous bucket.
     let (lower, below) = at.checked_sub(1).map_or((0.0, 0.0), |at| counts[at]);
     let seconds = lower + (bound - lower) * (wanted - below) / (count - below);
     // The last bucket has no upper bound, so nothing can be interpolated within it.
@@ -105,6 +110,7 @@ pub(crate) struct Traffic {
 /// Calculates rates from successive metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
+    /// The time of the previous reading in milliseconds since 1970, and its values. `None` before the first reading.
     last: Option<(f64, Counters)>,
     samples: Vec<Sample>,
 }

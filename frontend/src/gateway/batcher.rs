@@ -66,10 +66,13 @@ impl Item for Operation {
         GatewayEffect::Operations(output)
     }
 
+    /// Returns the error `no_space` if the leader has refused any of the operations for lack of disk space.
     fn refusal(decisions: &[Decision]) -> Option<ApiError> {
         decisions.contains(&Decision::NoSpace).then(ApiError::no_space)
     }
 
+    /// Records the highest order number so far, and counts a resent operation that an earlier call had already
+    /// executed.
     fn count(counts: &mut TradeCounts, decision: &Decision, was_resent: bool) {
         match decision {
             Decision::Ordered { number, .. } => counts.newest_order = counts.newest_order.max(*number),
@@ -129,7 +132,8 @@ struct PendingRequest<I> {
 struct Call<I> {
     route: Route,
     requests: Vec<PendingRequest<I>>,
-    /// The number of requests, from the first one, that have already failed at their deadline.
+    /// How many requests at the front of `requests` have already failed at their deadline. They stay in the list,
+    /// because the leader's responses are assigned by position.
     expired: usize,
 }
 
@@ -197,7 +201,8 @@ impl<I: Item> Batcher<I> {
         self.calls.values().all(|call| self.waiting.len() >= call.requests.len() - call.expired)
     }
 
-    /// Sends waiting requests to the leader, if there is room for another call.
+    /// Starts as many calls to the leader `route` as are allowed now, and adds them to `effects`. `last_call` is the id
+    /// of the most recent call, and is incremented for each new one.
     pub fn send(&mut self, route: Route, last_call: &mut CallId, now: MonotonicTime, effects: &mut Vec<GatewayEffect>) {
         while now >= self.resume_at && self.can_send() {
             *last_call += 1;
@@ -239,6 +244,7 @@ impl<I: Item> Batcher<I> {
         for (position, request) in call.requests.iter().enumerate() {
             let own: Vec<I::Response> = rest.by_ref().take(request.items.len()).collect();
             own.iter().for_each(|response| I::count(&mut self.counts, response, request.maybe_applied));
+            // The first `call.expired` requests have already received an error at their deadline.
             if position >= call.expired {
                 let result = I::refusal(&own).map_or(Ok(own), |error| Err(error.undecided(request.maybe_applied)));
                 effects.push(I::effect(Output::Respond { id: request.id, result }));
@@ -249,7 +255,8 @@ impl<I: Item> Batcher<I> {
     /// Returns the requests of a failed call to the queue. They keep their keys, which makes another call safe.
     fn requeue(&mut self, call: Call<I>, maybe_applied: bool) {
         for mut request in call.requests.into_iter().skip(call.expired) {
-            // Never reset: a later rejection says nothing about an earlier call whose response was lost.
+            // Once set, this flag stays set, because a later rejection says nothing about an earlier call whose
+            // response was lost.
             request.maybe_applied |= maybe_applied;
             self.counts.resent += request.items.len() as u64;
             self.waiting.push_back(request);
@@ -264,11 +271,13 @@ impl<I: Item> Batcher<I> {
         self.resume_at = MonotonicTime::ZERO;
         let others: Vec<_> = self.calls.extract_if(.., |_, call| call.route != route).collect();
         for (_, call) in others {
+            // `true` records that the old leader may have executed this call.
             self.requeue(call, true);
         }
     }
 
-    /// Fails the requests that have reached their deadline.
+    /// Fails the requests that have reached their deadline, whether they are waiting or in a call. A write that may
+    /// have been executed gets `outcome_unknown`. Any other request gets the error that `unavailable` returns.
     pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<GatewayEffect>) {
         let mut fail = |request: &PendingRequest<I>, maybe_applied: bool| {
             self.counts.expired += request.items.len() as u64;
@@ -287,6 +296,7 @@ impl<I: Item> Batcher<I> {
             // The request stays in its call, whose responses are assigned by position.
             while let Some(request) = call.requests.get(call.expired).filter(|request| request.deadline <= now) {
                 call.expired += 1;
+                // `true` says that the request may have been executed, because its call is still in flight.
                 fail(request, true);
             }
         }
@@ -309,6 +319,7 @@ impl Batcher<Operation> {
 
     /// When the oldest request without a response arrived.
     pub fn waiting_since(&self) -> Option<MonotonicTime> {
+        // A request's deadline is its arrival plus the timeout, so subtract the timeout from the earliest deadline.
         Some(MonotonicTime::from_origin(self.next_deadline()?.since_origin().saturating_sub(self.timeout)))
     }
 }
@@ -323,6 +334,7 @@ fn may_have_been_applied(error: &CallError) -> bool {
     }
 }
 
+/// The error for a write that may have been executed, but has no response at its deadline.
 fn outcome_unknown() -> ApiError {
     ApiError::new(
         ErrorKind::OutcomeUnknown,

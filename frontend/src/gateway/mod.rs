@@ -136,6 +136,7 @@ impl Gateway {
     /// As [`Self::query`].
     pub(crate) async fn find_cluster(&self) -> Result<Arc<str>, ApiError> {
         if self.cluster().is_none() {
+            // The result is not needed. Any query waits until a leader is found, and then the cluster is known.
             self.query(NewestOrder).await?;
         }
         Ok(self.cluster().expect("a leader has responded"))
@@ -154,7 +155,7 @@ impl Gateway {
     /// program could not decode the request. It would close the link, and with it fail the requests of other clients.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::FIRST && self.route().is_none() {
-            // A read waits for a leader, as a trade does.
+            // Only a leader can report the cluster's version. Send a cheap query, which waits until there is a leader.
             self.submit(&self.inboxes.queries, vec![NewestOrder.into()]).await?;
         }
         let current = self.replicas.directory().leader().map(|(_, report)| report.cluster_version);
@@ -168,7 +169,9 @@ impl Gateway {
     /// `overloaded`, `no_leader`, `no_quorum` or `upgrading`.
     pub(crate) async fn query<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiError> {
         let sent = query.clone().into();
+        // A query changes nothing, so its error has no outcome.
         self.require_version(sent.min_version()).await.map_err(|error| ApiError { outcome: None, ..error })?;
+        // One query was sent, so there is exactly one result.
         query.decode_output(&self.submit(&self.inboxes.queries, vec![sent]).await?[0])
     }
 
@@ -221,6 +224,7 @@ impl Gateway {
         inbox.send((items, PendingResponse::new(reply, places))).map_err(|_| stopping())?;
         match response.await {
             Ok(result) => result,
+            // The gateway's task has ended without a response. It may already have sent the write to the leader.
             Err(_) if I::IS_WRITE => {
                 let message = "this frontend stopped before the trade was answered; send it again with the same key";
                 Err(ApiError::new(ErrorKind::OutcomeUnknown, message).with_outcome(CommitStatus::Unknown))
@@ -230,6 +234,7 @@ impl Gateway {
     }
 }
 
+/// The error for a request that the gateway's task can no longer handle, because the frontend is shutting down.
 fn stopping() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "this frontend is stopping; try again")
 }

@@ -46,7 +46,9 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Start and end of the time in which trades waited and none was answered.
+    /// Returns the start and the end of the time in which trades waited and none was answered. It starts when the first
+    /// trade began to wait, or at the old leader's last answer if that came later. `None` if no trade has waited, or
+    /// the new leader has not answered one yet.
     pub fn gap(&self) -> Option<(MonotonicTime, MonotonicTime)> {
         let waited_from = self.waited_from?;
         Some((self.last_answer.map_or(waited_from, |last| last.max(waited_from)), self.first_answer?))
@@ -165,7 +167,7 @@ fn update(
     if signal == Signal::Answer {
         match outage.found {
             Some(_) => outage.first_answer = outage.first_answer.or(Some(now)),
-            // A late response of the old leader.
+            // No new leader was found yet, so this is a late response of the old one.
             None => outage.last_answer = Some(now),
         }
     }

@@ -67,7 +67,8 @@ impl GatewayState {
             GatewayEvent::Operations(input) => self.operations.step(input, now, &mut effects),
             GatewayEvent::Queries(input) => self.queries.step(input, now, &mut effects),
             GatewayEvent::Leader(leader) => {
-                // Without a leader, calls in flight go on: the last one may only be slow.
+                // Calls in flight are given up only when a different leader or term is found. While there is no leader
+                // they continue, because the last leader may only be slow.
                 if let Ok(route) = leader
                     && self.leader != leader
                 {
@@ -91,7 +92,7 @@ impl GatewayState {
     pub fn next_wake(&self) -> Option<MonotonicTime> {
         let deadline = [self.operations.next_deadline(), self.queries.next_deadline()].into_iter().flatten().min();
         if self.leader.is_err() {
-            // Nothing can be sent.
+            // Without a leader nothing can be sent, so only the deadlines need a tick.
             return deadline;
         }
         [deadline, self.operations.next_send(), self.queries.next_send()].into_iter().flatten().min()

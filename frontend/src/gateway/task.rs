@@ -53,15 +53,20 @@ pub(super) struct Inboxes {
 
 /// What the task needs to know to send one kind of item.
 trait SentItem: Item<Response: Send> + Send + 'static {
+    /// Wraps an input in the variant of `GatewayEvent` for this kind of item.
     const EVENT: fn(Input<Self>) -> GatewayEvent;
     type Reply: DeserializeOwned + Send;
 
+    /// Builds the message that carries `items` to the leader. The reply goes to `to`.
     fn message(items: Vec<Self>, to: ReplyTo<Result<Self::Reply, Refusal>>) -> ToReplica;
 
+    /// Extracts one response for each item from the leader's reply.
     fn responses(reply: Self::Reply) -> Vec<Self::Response>;
 
+    /// Returns the link over which this kind of item goes to `replica`, or `None` if that link is not open.
     fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>>;
 
+    /// Returns the task's table of the unanswered requests with this kind of item.
     fn pending(driver: &mut GatewayTask) -> &mut HashMap<WorkId, PendingResponse<Self>>;
 }
 
@@ -98,6 +103,7 @@ impl SentItem for Query {
         reply
     }
 
+    /// Returns the separate link that carries only queries to `replica`, or `None` if that link is not open.
     fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
         driver.query_links.lock().get(&replica).filter(|link| link.is_open()).cloned()
     }
@@ -114,6 +120,8 @@ async fn keep_query_link(replicas: Arc<Replicas>, links: QueryLinks, id: Replica
     loop {
         if let Ok(mut link) = dialer.dial(ClientHello { wants_status: false }, Some(&cluster)).await {
             links.lock().insert(id, link.sender());
+            // Wait until the link closes. Replies go straight to their callers, and this link asks for no status
+            // reports.
             while link.receive().await.is_some() {}
         }
     }
@@ -150,7 +158,7 @@ impl<I: Item> PendingResponse<I> {
             Span::note("gateway", trace, took, shared);
         }
         if self.attempts == 0 {
-            // The HTTP server's log line for the request is enough.
+            // The request was never sent to a leader, so the HTTP server's own log line says all there is to say.
             return;
         }
         let failed = error.filter(|error| error.code >= 500);
@@ -168,7 +176,8 @@ impl<I: Item> PendingResponse<I> {
     }
 }
 
-/// Ends the span of a call, and logs a failure.
+/// Ends the span of a finished call to `leader`, and logs the `error` if the call has failed. `shared` is the context
+/// that the requests in the call have in common.
 fn end_call(span: Option<Span>, leader: ReplicaId, shared: Option<&RequestContext>, error: Option<&CallError>) {
     let failure = error.map(ToString::to_string);
     if let Some(error) = &failure
@@ -212,6 +221,8 @@ pub(super) struct GatewayTask {
 }
 
 impl GatewayTask {
+    /// Creates the task, which does nothing until `start` is called. `trade_deadline` is how long a trade is retried.
+    /// The task publishes the changes of the leader in `outages`.
     pub(super) fn new(trade_deadline: Duration, replicas: Arc<Replicas>, clock: Clock, outages: SharedOutages) -> Self {
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
@@ -249,6 +260,8 @@ impl GatewayTask {
             let mut queries = Vec::new();
             loop {
                 let wake = self.machine.next_wake().unwrap_or_else(|| self.clock.now().plus(IDLE_SLEEP));
+                // `recv_many` returns the number of new requests. The pattern `1..` ignores a closed channel, which
+                // returns 0.
                 let event = tokio::select! {
                     1.. = new_operations.recv_many(&mut operations, ARRIVALS_PER_STEP_MAX) => self.accept(&mut operations),
                     1.. = new_queries.recv_many(&mut queries, ARRIVALS_PER_STEP_MAX) => self.accept(&mut queries),
@@ -311,12 +324,13 @@ impl GatewayTask {
             Output::Respond { id, result } => {
                 let pending = I::pending(self).remove(&id).expect("each request gets one response");
                 pending.log_result(result.as_ref().err());
-                // This fails if the client has disconnected.
+                // Sending fails if the client has disconnected. Nobody needs the response then.
                 let _ = pending.reply.send(result);
             }
             Output::Call { call, replica, items, works } => {
                 let metrics = Arc::clone(&self.metrics);
                 if I::IS_WRITE {
+                    // The first request of a call is its oldest, so this records the longest wait in the queue.
                     metrics.queue.record(I::pending(self)[&works[0]].arrived.elapsed());
                     metrics.sent_trades.increment(items.len() as u64);
                     metrics.sent_requests.increment(1);
@@ -329,6 +343,7 @@ impl GatewayTask {
                         Some(reply) => {
                             reply.await.and_then(|reply| reply.map_err(|error| CallError::Api(error.into())))
                         }
+                        // There is no open link. `Refused` tells the state machine that nothing was sent.
                         None => Err(CallError::Refused),
                     };
                     if result.is_err() {

@@ -188,8 +188,9 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         let id = parse_number("basket id", &path_text(path)?)?;
         let body_bytes = announced_bytes(&request, BASKET_BODY_BYTES_MAX);
         let reserve = |lines| app.batches.reserve(usize::from(lines) * LINE_BYTES + RESPONSE_GROWTH * body_bytes);
-        // Reading the basket to learn its size would make payments wait behind all readers. So assume the usual size. For
-        // a larger basket, the leader does nothing but name its size, and the second attempt makes room for that.
+        // The response needs memory for each line of the basket, but we do not know their number yet. Reading the
+        // basket first would make payments wait behind all readers, so we reserve for the usual size. If the basket is
+        // larger, the leader changes nothing and replies with its size, and we try again with more memory.
         let mut memory = reserve(BASKET_LINES_USUAL).await?;
         let action = read(request).await?;
         action.validate()?;
@@ -201,7 +202,8 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
             match writes::decide(app, Operation::OnBasket(request.clone())).await? {
                 Decision::RetryWithLineCount { lines } => {
                     request.lines = Some(lines);
-                    // Requests that waited for more memory while they held some could block each other.
+                    // Release the old reservation first. Requests that held memory while waiting for more could block
+                    // each other.
                     drop(memory);
                     memory = reserve(lines).await?;
                 }
@@ -224,12 +226,15 @@ async fn respond(app: &App, head: &WriteHead, decision: Decision, mut memory: Sh
         // A repeated request gets the basket as it is now. Otherwise a shop could take a payment for a hold that has
         // ended since the first attempt.
         (Some(Outcome::Basket { id }), _) => {
-            // A later change may have made the basket larger than this request has reserved memory for.
+            // Reserve memory again, for the largest possible basket. A later change may have made the basket larger
+            // than this request has reserved for.
             drop(memory);
             memory = app.batches.reserve(BASKET_BYTES_MAX).await?;
             Ok(reader.basket(id).await.map_err(|failure| unreadable(&format!("basket {id}"), failure.0))?)
         }
         (Some(Outcome::Returned { first, count, total_cents }), _) => {
+            // The token may have been bound to another account since the first attempt. Reading the first order fails
+            // if the sender may no longer see it.
             if is_replay && !head.sender.sees_all() {
                 reader
                     .order(&first.to_string())
@@ -241,11 +246,13 @@ async fn respond(app: &App, head: &WriteHead, decision: Decision, mut memory: Sh
         (_, Decision::BasketRejected(lines)) => Err(lines.into()),
         (Some(Outcome::BasketRejected), _) => Err(reader.rejected_lines(head.scoped_key()).await?.into()),
         (Some(Outcome::Rejected(rejection)), _) => Err(rejection.into()),
+        // Any other outcome means that the key was used for a different request.
         _ => Err(ApiError::key_reused()),
     };
     let response = match result {
         Ok(basket) => large_json(memory, &Data { data: BasketView::seen_by(basket, head.sender.scope()) }),
         Err(error) => {
+            // An error can list many lines, so its body also holds the reserved memory until it is sent.
             let body = memory.until_sent(json_line(&ErrorBody { error: error.clone() }));
             ApiFailure(error).into_response().map(|_| body.into())
         }
@@ -316,7 +323,7 @@ pub(super) async fn holds(
         .query(OpenHolds { token, account: account.clone(), after: query.after.unwrap_or(0), limit })
         .await?;
     let next_after = if page.more { page.items.last().map(|basket| basket.id) } else { None };
-    // With a token's name, which only an admin may give, the leader ignores the account.
+    // When the query names a token, the leader ignores the account. So we filter by account here.
     let visible = page.items.into_iter().filter(|basket| account.matches(basket.account.as_ref()));
     let data = visible.map(|basket| BasketView::seen_by(basket, sender.scope())).collect();
     Ok(large_json(memory, &BasketPage { data, next_after }))

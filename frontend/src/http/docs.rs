@@ -19,8 +19,9 @@ const POLICY: HeaderValue = HeaderValue::from_static(
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
 );
 
+/// Returns the routes under `/docs`, which serve Swagger UI for the description at `/openapi.json`.
 pub(super) fn routes() -> Router {
-    // By default Swagger UI sends the description to an external validator.
+    // Turn the validator off. By default, Swagger UI would send the description to an external service.
     let config = Arc::new(Config::from("/openapi.json").validator_url("none"));
     let file = async move |path: Option<Path<String>>| file(path.as_ref().map_or("", |Path(path)| path), &config);
     Router::new()
@@ -39,6 +40,6 @@ fn file(path: &str, config: &Arc<Config<'static>>) -> Result<Response, ApiFailur
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ];
-    // Without a copy: the files are large, and everyone may request them.
+    // Send the embedded bytes without copying them, because the files are large and everyone may request them.
     Ok((content_type, policy, file.bytes).into_response())
 }

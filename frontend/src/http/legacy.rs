@@ -77,6 +77,7 @@ fn exact<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, serde_json::to_vec(body).expect("every response can be serialized"))
 }
 
+/// Builds the legacy response with status 404, whose error has only a code and a message.
 fn not_found(message: &str) -> Response {
     exact(StatusCode::NOT_FOUND, &json_value!({"error": {"code": 404, "message": message}}))
 }
@@ -131,12 +132,14 @@ struct SpelledSide {
 type LegacyTrade = (TradeBody, Option<Box<str>>);
 
 impl SpelledSide {
+    /// Builds a trade with this side, and returns it together with the client's spelling of the side.
     fn into_trade(self, name: StockName, quantity: Quantity, account: Option<AccountId>) -> LegacyTrade {
         (TradeBody { account, ..TradeBody::new(name, self.side, quantity) }, self.spelling)
     }
 }
 
 impl<'de> Deserialize<'de> for SpelledSide {
+    /// Parses `buy` or `sell` in any case, and keeps the client's spelling unless that is all lower case.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let ours = text.to_ascii_lowercase();
@@ -155,6 +158,7 @@ struct LegacyFields {
 /// Parses the legacy body of `POST /orders`. Returns `None` if the body has another form.
 pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<LegacyTrade, ApiFailure>> {
     let fields: LegacyFields = serde_json::from_slice(bytes).ok()?;
+    // Return `None` unless the body has at least one of the two legacy fields.
     fields.stock_name.or(fields.trade_type)?;
     let body = parse_json::<LegacyTradeBody>(bytes);
     Some(body.and_then(|body| {
@@ -219,6 +223,7 @@ async fn read_form(request: Request) -> Result<LegacyTrade, ApiFailure> {
     const FORM: &str = "application/x-www-form-urlencoded";
     accept_media_type(request.headers(), FORM)?;
     let Payload(bytes) = Payload::<TRADE_BODY_BYTES_MAX>::from_request(request, &()).await?;
+    // axum's form parser takes a whole request, so wrap the bytes that we have read in a new one.
     let mut form = Request::new(Body::from(bytes));
     *form.method_mut() = axum::http::Method::POST;
     form.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(FORM));
@@ -271,7 +276,7 @@ pub(crate) struct RemoveQuery {
     stock_name: String,
 }
 
-/// `GET /rm?stock_name=X` on the internal listener.
+/// Handles `GET /rm?stock_name=X` on the internal listener, the legacy way to remove a stock from the cache.
 pub(crate) async fn remove(State(app): State<Arc<App>>, Query(query): Query<RemoveQuery>) -> Response {
     let removed = StockName::new(&query.stock_name).is_ok_and(|name| app.lookups.drop_stock(&name));
     if removed {

@@ -229,13 +229,16 @@ async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, A
 /// Builds a page without the leader's index: reads the next `count` orders and filters them here. The page can
 /// therefore be short or empty although more orders match.
 async fn scan(reader: &Reader<'_>, wanted: &FindOrders, count: usize) -> Result<FoundOrders, ApiFailure> {
+    // The scan reads the orders that follow `after`. `last` is the highest number that the page may contain.
     let mut after = wanted.after;
     let last = wanted.before.saturating_sub(1);
     if wanted.newest_first {
+        // The leader reads only forwards. So start `count` orders before the end of the range, and reverse them below.
         let newest = reader.read(NewestOrder).await?.map_or(0, |order| order.number);
         after = after.max(last.min(newest).saturating_sub(count as u64));
     }
     let Page { items: mut orders, more, log_index } = reader.read(OrdersAfter { after, limit: count }).await?;
+    // `next` is the cursor for the following page, or `None` if the scan has reached the end of the range.
     let mut next = if wanted.newest_first {
         orders.reverse();
         if after > wanted.after { Some(after + 1) } else { None }
@@ -309,7 +312,8 @@ pub(super) async fn by_key(
         matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected | Outcome::Returned { .. });
     let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES }).await?;
     let data = match (stored.outcome, order) {
-        // A token keeps its keys when it is bound to another account, but must not see their orders and baskets.
+        // A token keeps its keys when it is bound to another account. It must not see the orders and baskets of its
+        // former account through those keys, so they are reported as not found.
         (_, Some(order)) if !sender.sees(order.account.as_ref()) => return Err(not_found()),
         (Outcome::Basket { id }, _) => match reader.basket(id).await {
             Err(failure) if failure.0.kind == ErrorKind::BasketNotFound => return Err(not_found()),

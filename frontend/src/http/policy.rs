@@ -26,6 +26,7 @@ pub(super) struct Policy {
 }
 
 impl Policy {
+    /// Creates the policy that checks tokens with `auth`, and registers one counter for each class of status codes.
     pub(super) fn new(auth: Auth) -> Self {
         Self { auth, responses: ["2xx", "3xx", "4xx", "5xx"].map(|class| RESPONSES.counter_of(&[class])) }
     }
@@ -47,10 +48,12 @@ impl PublicPolicy for Policy {
         }
     }
 
+    /// Checks that the request's token has the permission that its method and path need, and returns the sender.
     fn admit(&self, request: &Request) -> Result<Sender, ApiError> {
         self.auth.admit(request.headers(), permission(request, &self.auth))
     }
 
+    /// Counts a response by its status class (2xx to 5xx), and an error also by its kind.
     fn count(&self, response: &Response) {
         if let class @ 2..=5 = usize::from(response.status().as_u16() / 100) {
             self.responses[class - 2].increment(1);
@@ -65,7 +68,7 @@ impl PublicPolicy for Policy {
 fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
     match (request.method(), request.uri().path()) {
         (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
-        // Without a token, the dashboard only has a form for one.
+        // The page and its files need no token. A visitor who may not read gets only a form for entering a token.
         (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js" | "/ui/api.js" | "/ui/dom.js" | "/ui/market.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),

@@ -68,6 +68,7 @@ pub(crate) struct ReplicaLinks {
 }
 
 impl ReplicaLinks {
+    /// Prepares the URL of `/health` for each replica in the configuration.
     pub(crate) fn new(caller: Caller, config: &ClusterConfig) -> Self {
         let urls = config
             .replicas
@@ -116,6 +117,7 @@ pub(crate) async fn readyz(
     let LeaderView { leader, ready, .. } = loop {
         match app.gateway.leader().await {
             Ok(view) => break view,
+            // A frontend that has been ready before keeps trying for a moment, because the leader may only be busy.
             Err(_) if app.was_ready.load(Ordering::Relaxed) && started.elapsed() < LEADER_PATIENCE => {}
             Err(error) => return Err(error.into()),
         }
@@ -134,7 +136,8 @@ pub(crate) async fn readyz(
 /// Checks that a newly started frontend can answer lookups. Normally the catalog must be ready, and must have answered
 /// the cache's request for a lease. After [`CATALOG_PATIENCE`], it is enough that the leader has stocks.
 async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
-    // The catalog may be down or slow for long. A new cluster has no stocks until the catalog has listed them.
+    // The catalog may be down or slow for a long time, so after a while we accept the leader as the source of lookups.
+    // The leader must have at least one stock, because a new cluster has none until the catalog has listed them.
     let first = StocksFrom { from: Bound::Unbounded, limit: 1 };
     if app.started.elapsed() > CATALOG_PATIENCE
         && fallback::read(&app.gateway, first).await.is_ok_and(|page| !page.items.is_empty())
@@ -148,7 +151,8 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
         ));
     }
     let error = match app.catalog.check_ready(id).await {
-        // Until the next renewal, lookups would still go to the leader and bypass the cache.
+        // The catalog is ready, but its last reply to a lease renewal said otherwise. Until the next renewal, lookups
+        // would still go to the leader and bypass the cache, so we are not ready yet.
         Ok(()) if app.catalog.routing().is_outdated() => {
             return Err(ApiFailure::new(
                 ErrorKind::CatalogUnavailable,
@@ -158,6 +162,6 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
         Ok(()) => return Ok(()),
         Err(error) => error,
     };
-    // Always return this kind, because trades still work.
+    // Whatever the catalog's error was, report it as `catalog_unavailable`, because trades still work.
     Err(ApiFailure::new(ErrorKind::CatalogUnavailable, error.message))
 }

@@ -31,7 +31,7 @@ use serde::Deserialize;
 use super::{App, Timer, json_bytes, mark_if_stale, path_stock, writes};
 use crate::lookup::{LookupResult, catalog_client::Consistency};
 
-// A name that is given as a string would be parsed and copied for each response.
+// These header names are constants, because a name given as a string would be parsed and copied for each response.
 const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
 const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
 
@@ -105,7 +105,7 @@ pub(crate) async fn serve_stock(
 ) -> Result<Response, ApiFailure> {
     match look_up(app, name, consistency).await {
         Ok(found) => Ok(stock_response(&found, headers, found.response.body.clone())),
-        // Mark this error, too: a stock can be listed although an old copy lacks it.
+        // Mark "not found" as stale too, because the stock may have been listed after the old copy was made.
         Err(error) if consistency == Consistency::Stale && error.kind == ErrorKind::StockNotFound => {
             let mut response = ApiFailure(error).into_response();
             mark_if_stale(&mut response, true);
@@ -127,7 +127,8 @@ pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency
     {
         return Ok(found);
     }
-    // On the heap, because the state of the two calls is large. Otherwise every cache hit would allocate and copy it.
+    // Box this future, because the state of the calls to the catalog and the leader is large. Otherwise every cache hit
+    // would allocate and copy that state too.
     Box::pin(app.lookups.fetch(&app.gateway, name, consistency)).await
 }
 
@@ -135,7 +136,8 @@ pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency
 pub(crate) fn stock_response(found: &LookupResult, headers: &HeaderMap, body: impl Into<Body>) -> Response {
     let has_version =
         headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.response.etag));
-    // A tag without a cluster can stand for another value before a restore.
+    // Respond with 304 only if the tag names a cluster. A version alone could have meant another value before a
+    // restore.
     let mut response = if has_version && found.response.cluster.is_some() {
         let mut not_modified = Response::new(Body::empty());
         *not_modified.status_mut() = StatusCode::NOT_MODIFIED;
@@ -200,15 +202,18 @@ pub(super) async fn change(
     headers: HeaderMap,
     body: listings::Body,
 ) -> Result<Response, ApiFailure> {
+    // The request may be a retry, so `undecided(true)` reports the outcome as unknown.
     sender.require_manager("changing a stock through a frontend").map_err(|error| error.undecided(true))?;
     listings::change(&*app, &sender, headers, body).await
 }
 
 impl Leader for App {
+    /// Returns the cluster of this frontend, and waits for a leader if the cluster is not known yet.
     async fn cluster(&self) -> Result<Arc<str>, ApiError> {
         self.gateway.find_cluster().await
     }
 
+    /// Sends the change of a stock to the leader through the gateway, and returns the leader's decision.
     async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
         writes::decide(self, listing.into()).await
     }

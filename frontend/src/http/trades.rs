@@ -30,7 +30,8 @@ use super::{
 };
 use crate::metrics::FAILURES;
 
-/// Executes one trade, and responds with what `render` makes of its order or its rejection.
+/// Executes one trade, and responds with what `render` makes of its order or its rejection. `legacy_side` is a legacy
+/// client's own spelling of the side, such as `Buy`, which is stored with the order.
 ///
 /// # Errors
 /// If the leader has not decided the trade.
@@ -47,6 +48,7 @@ pub(super) async fn execute(
     check_prices(&head.sender, [trade.price])?;
     trade.is_account_implied = head.sender.imply_account(&mut trade.account)?;
     let cluster = required.and_then(|version| version.cluster.as_deref());
+    // If the required version comes from another cluster, this replaces it with one that the leader will reject.
     versions::void_foreign_versions(&app.gateway, slice::from_mut(&mut trade), cluster).await?;
 
     let decision = writes::decide(app, Operation::Trade(trade.clone())).await?;
@@ -57,7 +59,8 @@ pub(super) async fn execute(
             let record = Order::of_trade(&trade, trade.key.normalized(), number, stock_version, price, time);
             Ok(new_order_view(head, &ReadOrder { record, returned: 0 }))
         }
-        // A replay. Outcomes are stored without the price and the time.
+        // The request is a retry of an accepted trade. Its stored outcome lacks the price and the time, so we read the
+        // order from the leader.
         (_, Ok(receipt)) => read_order(app, head, receipt.transaction_number).await,
     };
     Ok(head.add_result_headers(app, render(order), decision.is_replay()))
@@ -74,7 +77,7 @@ fn new_order_view(head: &WriteHead, order: &ReadOrder) -> OrderView {
 /// retries.
 async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderView, ApiError> {
     let error = match app.gateway.query(OutcomeByKey(head.scoped_key())).await {
-        // The token was bound to another account after the first attempt.
+        // The token was bound to another account after the first attempt, so the sender may no longer see the order.
         Ok(Some((_, Some(order)))) if !head.sender.sees(order.account.as_ref()) => Rejection::OrderNotFound.into(),
         Ok(Some((_, Some(order)))) if order.number == number => {
             return Ok(new_order_view(head, &order));
@@ -113,6 +116,7 @@ pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
 )]
 pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.batch);
+    // Each trade of a batch has the client's own key and may be a retry, so a failure has an unknown outcome.
     trade_batch(&app, request).await.map_err(|failure| failure.undecided(true)).into_response()
 }
 

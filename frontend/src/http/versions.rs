@@ -20,7 +20,7 @@ use futures::future::try_join_all;
 
 use crate::gateway::Gateway;
 
-/// Keys of one batch that are looked up at the same time.
+/// The maximum number of idempotency keys of one batch that are looked up at the leader at the same time.
 const KEY_READS_MAX: usize = 64;
 
 /// Converts the leader's decision about a trade to its receipt or its error. If the trade was rejected because its
@@ -31,7 +31,8 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
         && error.kind == ErrorKind::StockChanged
         && required_version == Some(NO_VERSION)
     {
-        // The usual message could name the very version that the client has sent.
+        // Replace the usual message. It names the stock's current version, which could be the very number that the
+        // client has sent, and would then be confusing.
         error.message = "the stock may have changed: the cluster was restored or replaced; look the stock up again, \
                          and send its ETag, or its version with X-Cluster-Id, with a new key"
             .into();
@@ -62,6 +63,7 @@ pub(super) async fn void_foreign_versions(
 async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiError> {
     if trade.stock_version.is_some() {
         match gateway.query(OutcomeByKey(trade.key.clone())).await? {
+            // The leader already has a result for this key and this exact trade, so the request is a retry.
             Some((stored, _)) if stored.fingerprint == trade.fingerprint() => {}
             _ => trade.stock_version = Some(NO_VERSION),
         }

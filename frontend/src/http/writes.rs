@@ -60,9 +60,11 @@ pub(super) async fn decide(app: &App, operation: Operation) -> Result<Decision, 
 
 /// Like [`decide`], for the trades of a batch.
 pub(super) async fn decide_all(app: &App, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
-    // The leader would reject the whole call, with the operations of other clients in it.
+    // Validate the operations here. One invalid operation would make the leader reject the whole call, including the
+    // operations of other clients in it.
     operations.iter().try_for_each(Operation::validate)?;
     let decisions = app.gateway.execute(operations).await?;
+    // There are probably new orders now, so let the order streams read them without waiting for their next poll.
     app.streams.wake();
     Ok(decisions)
 }
@@ -73,14 +75,17 @@ pub(super) struct WriteHead {
     /// The idempotency key as the client sees it, without the name of its token.
     key: IdempotencyKey,
     pub(super) sender: Sender,
+    /// Whether this frontend has generated the key, because the client sent none.
     is_generated: bool,
     /// The stock version that the header `If-Match` requires.
     pub(super) required_version: Option<ClusterNumber>,
 }
 
 impl WriteHead {
-    /// Generates a key if the request has none. Returns the response if a header is invalid.
+    /// Reads the idempotency key, the sender and the header `If-Match` of a write. Generates a key if the request has
+    /// none. If a header is invalid, the error is the complete response for the client.
     fn of(request: &Request) -> Result<Self, Box<Response>> {
+        // An earlier attempt may have had a valid key, so `undecided(true)` reports the outcome as unknown.
         let given =
             idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
         let head = given.map_or_else(Self::fresh, Self::given);
@@ -90,6 +95,8 @@ impl WriteHead {
         Ok(Self { sender, required_version, ..head })
     }
 
+    /// Creates the head for a request with the client's own `key`. The sender and the required version are
+    /// placeholders, which `of` replaces.
     fn given(key: IdempotencyKey) -> Self {
         Self { key, sender: Sender::Anonymous, is_generated: false, required_version: None }
     }
@@ -136,7 +143,8 @@ impl WriteHead {
 
     /// Marks the response to a repeated request, and names the cluster of its order numbers.
     pub(super) fn add_result_headers(&self, app: &App, mut response: Response, is_replay: bool) -> Response {
-        // With a generated key, only this frontend can have sent the request before.
+        // A replay with a generated key was caused by this frontend's own retry. The client has sent the request only
+        // once, so it is not told of a replay.
         if is_replay && !self.is_generated {
             response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
@@ -157,6 +165,7 @@ impl WriteHead {
 
 /// Fails if a request sets a price without the permission.
 pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Option<Cents>>) -> Result<(), ApiError> {
+    // `flatten` skips the trades without a price, so the permission is needed only if some price is set.
     prices.into_iter().flatten().try_for_each(|_| sender.require_manager("the field price"))
 }
 
@@ -165,7 +174,8 @@ pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Opt
 /// the result then.
 pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
     if error.code == StatusCode::SERVICE_UNAVAILABLE {
-        // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
+        // Change the kind to `outcome_unknown`. The read's own kind, such as `no_leader`, would tell the client that
+        // its write had no effect.
         error = ApiError::new(ErrorKind::OutcomeUnknown, format!("{result} was accepted, but cannot be read: {error}"));
     }
     error.with_outcome(CommitStatus::Unknown)

@@ -35,8 +35,8 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many lookups may wait to be sent to the catalog. Further lookups go to the leader.
 const QUEUED_FETCHES_MAX: usize = 32_768;
-/// The most HTTP requests to the catalog at the same time. Each needs a connection, and without a limit, lists could
-/// take all connections that the catalog accepts.
+/// The maximum number of concurrent HTTP requests to the catalog. Each needs a connection, and without a limit, lists
+/// could take all connections that the catalog accepts.
 const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 /// How fresh the result of a lookup must be.
@@ -120,10 +120,13 @@ impl CatalogClient {
         let queued = QueuedFetch { fetch, context: RequestContext::current(), reply };
         self.fetches.try_send(queued).map_err(|_| unavailable(&"too many lookups are waiting"))?;
         let reading = response.await.map_err(|_| unavailable(&"not connected"))?;
+        // Decide whether the value must be marked as stale, or fail if the lookup cannot use it. `serving.check()`
+        // fails if the catalog cannot guarantee current values.
         let stale = match (consistency, reading.serving.check()) {
             (Consistency::Stale, _) => reading.check_has_stocks().map(|()| true)?,
             (Consistency::Current, Ok(())) => false,
-            // An old copy can lack a listed stock, so only the leader may report it as missing.
+            // An old value is acceptable, but an old "not found" is not, because the stock may have been listed since.
+            // That case fails below, so that the leader is asked.
             (Consistency::Current, Err(_)) if self.accepts_stale(consistency) && reading.value.is_some() => true,
             (Consistency::Current, Err(error)) => return Err(error),
         };
@@ -140,6 +143,7 @@ impl CatalogClient {
     ) -> Result<ListResponse, ApiError> {
         let path = page.map_or_else(|| "/stocks".to_owned(), StockPage::path);
         let stale_path = format!("{path}{}consistency=stale", if page.is_some() { '&' } else { '?' });
+        // This only creates the future. The request for old values is sent only if it is awaited below.
         let stale = self.get(&stale_path, id);
         let (head, body) = match consistency {
             Consistency::Stale => stale.await?,
@@ -196,6 +200,7 @@ pub(crate) fn not_found() -> ApiError {
     ApiError { outcome: None, ..Rejection::StockNotFound.into() }
 }
 
+/// Whether the catalog has marked its response as possibly old, with the header `X-Consistency: stale`.
 fn is_stale(head: &HeaderMap) -> bool {
     head.get(headers::CONSISTENCY).is_some_and(|value| value == "stale")
 }

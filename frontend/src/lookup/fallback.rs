@@ -30,7 +30,8 @@ const LIST_PATIENCE: Duration = Duration::from_secs(5);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Lookups {
-    /// Reads a stock that is not in the cache.
+    /// Reads a stock that is not in the cache, from the catalog or the leader. One of them is asked first, and the
+    /// other too if the first fails or is slow.
     ///
     /// # Errors
     /// `stock_not_found`, or the catalog's error if the leader cannot respond either.
@@ -40,6 +41,7 @@ impl Lookups {
         name: StockName,
         consistency: Consistency,
     ) -> Result<LookupResult, ApiError> {
+        // While the cache has a lease, an answer from the catalog is worth some waiting, because it fills the cache.
         let need = if self.catalog.accepts_stale(consistency) {
             Need::Any
         } else if self.leased_until().is_some() {
@@ -76,6 +78,8 @@ impl Lookups {
         let first = self.catalog.routing().first(need, started);
         let is_overdue = || self.clock.now().since(started) >= LIST_PATIENCE;
         let check_every = self.catalog.routing().patience;
+        // This future completes when the second source should be asked too. A long list is slow even on a healthy
+        // catalog, so we keep waiting for the catalog until it falls silent or `LIST_PATIENCE` has passed.
         let patience = async {
             sleep(check_every).await;
             while first == Source::Catalog && !is_overdue() && !self.catalog.routing().is_silent(self.clock.now()) {
@@ -98,7 +102,8 @@ impl Lookups {
         };
         let catalog = async {
             let list = self.catalog.stocks(page, consistency, &id).await?;
-            // Unlike a link, this request has had no handshake.
+            // An HTTP request has no handshake that checks the cluster, as a link has. So check the response's cluster
+            // here.
             if gateway.cluster().is_some_and(|own| list.cluster != Some(own)) {
                 return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog belongs to another cluster"));
             }
@@ -133,6 +138,7 @@ async fn catalog_or_leader<T>(
     if is_response(&result) {
         return result;
     }
+    // The source that finished first has failed, so wait for the other one. If both fail, return the catalog's error.
     match source {
         Source::Leader => catalog.await,
         Source::Catalog => {
@@ -158,6 +164,7 @@ fn no_answer() -> ApiError {
 
 /// Reads one stock from the leader. The result does not enter the cache.
 async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiError> {
+    // This returns the first stock from `name` on, which is another stock if `name` does not exist.
     let page = read(gateway, StocksFrom { from: Bound::Included(name), limit: 1 }).await?;
     let stock = page.items.first().filter(|stock| stock.name == name).ok_or_else(not_found)?;
     let response = Arc::new(StockResponse::new(stock, gateway.cluster()));
@@ -166,6 +173,7 @@ async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiEr
 
 /// Reads one page of stocks from the leader, and returns it with the log index at which it was current.
 async fn one_page(gateway: &Gateway, page: &StockPage) -> Result<(StockList, u64), ApiError> {
+    // Read one stock more than the page holds, to learn whether another page follows.
     let found = read(gateway, StocksFrom { from: page.start(), limit: page.limit + 1 }).await?;
     Ok((page.select(found.items.iter()), found.log_index))
 }
@@ -177,7 +185,8 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
     let by_name = |page: Page<Stock>| page.items.into_iter().map(|stock| (stock.name, stock));
     let mut page = read(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;
     if page.items.is_empty() {
-        // In a new cluster, the catalog is about to list the initial stocks.
+        // An empty list is treated as no answer, because in a new cluster the catalog is about to list the initial
+        // stocks.
         return Err(no_answer());
     }
     let mut stocks = BTreeMap::new();
@@ -186,6 +195,8 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
         let page_index = page.log_index;
         let next_after = page.items.last().filter(|_| page.more).map(|last| last.name);
         stocks.extend(by_name(page));
+        // The earlier pages are current as of `log_index`. Apply the changes since then, until they are as new as this
+        // page.
         while log_index < page_index {
             // There is no page if the leader has just started, or stocks change faster than they can be read.
             let changed = read(gateway, StocksChangedAfter(log_index)).await?.ok_or_else(no_answer)?;

@@ -52,6 +52,7 @@ impl LinkTask {
     /// Keeps a link to the catalog open until `shutdown`, and then gives up the lease. Whenever a link closes, the
     /// cache is emptied.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
+        // This random number lets the catalog tell this run of the frontend from an earlier one.
         let incarnation = rand::random();
         loop {
             let cluster = self.replicas.cluster();
@@ -59,18 +60,21 @@ impl LinkTask {
             let dialing = self.dialer.dial(hello, cluster.as_deref());
             let Some(dialed) = shutdown.run_until_cancelled(dialing).await else { return };
             if let Ok(mut link) = dialed {
+                // `has_closed` is true if `serve` has returned, and false if the shutdown has interrupted it.
                 let has_closed = shutdown.run_until_cancelled(self.serve(&mut link, cluster.is_some())).await.is_some();
                 self.lookups.change(|cache, _| cache.disconnect());
                 if !has_closed {
                     return self.leave(link).await;
                 }
+                // The link has ended only because the cluster has become known. Reconnect without marking the catalog
+                // as down.
                 if cluster.is_none() && self.replicas.cluster().is_some() {
                     continue;
                 }
             }
             self.lookups.catalog.routing().disconnected();
             self.lookups.is_refused.store(true, Ordering::Relaxed);
-            // Dropping the lookups sends them to the leader.
+            // Drop the queued lookups. Each one then fails at the catalog, and its caller asks the leader instead.
             while self.queue.try_recv().is_ok() {}
         }
     }
@@ -100,7 +104,8 @@ impl LinkTask {
                     lookups.catalog.routing().asked(now);
                     link.offer(&FrontendToCatalog::Renew { asked_at: now.since_origin(), wants_lease });
                 }
-                // A lookup never joins a message that has been sent, so the catalog reads after it has begun.
+                // Send the queued lookups in a new message. A lookup never shares the reply to an earlier message,
+                // because the catalog may have read that value before the lookup began.
                 1.. = self.queue.recv_many(&mut queued, FETCHES_MAX), if in_flight.len() < FETCH_MESSAGES_MAX => {
                     let span = send_fetches(link, &queued);
                     in_flight.push_back((std::mem::take(&mut queued), span));
@@ -121,6 +126,7 @@ impl LinkTask {
                         (self.on_change)();
                     }
                     Some((CatalogToFrontend::Fetched(readings), _)) => {
+                        // The catalog answers messages in order, so this reply belongs to the oldest one in flight.
                         let Some((fetches, _span)) = in_flight.pop_front() else { return };
                         for (fetch, reading) in fetches.into_iter().zip(readings) {
                             complete(lookups, fetch, &reading, link.cluster());
@@ -158,11 +164,12 @@ fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Sto
     let response = reading.value.map(|stock| Arc::new(StockResponse::new(&stock, Some(Arc::clone(cluster)))));
     match &response {
         Some(response) if reading.cacheable => lookups.change(|cache, _| cache.fill(Arc::clone(response))),
+        // We wanted to cache the stock, but the catalog has not allowed it, for example because the stock is changing.
         Some(_) if queued.fetch.for_cache => lookups.counters.refused_fills.increment(1),
         _ => {}
     }
     let Reading { index, cacheable, serving, .. } = *reading;
-    // The client may have disconnected, or the leader was quicker.
+    // Sending fails if the client has disconnected or the leader has answered first. Both are harmless.
     let _ = queued.reply.send(Reading { value: response, index, cacheable, serving });
 }
 

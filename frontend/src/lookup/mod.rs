@@ -113,6 +113,7 @@ struct Counters {
 }
 
 impl Lookups {
+    /// Creates an empty cache for at most `cache_size` stocks; 0 turns it off. Changes are written to `log`, if given.
     pub(crate) fn new(cache_size: usize, clock: Clock, catalog: CatalogClient, log: Option<CacheLog>) -> Self {
         let counters = Counters {
             hits: metrics::CACHE_HITS.counter(),
@@ -130,7 +131,8 @@ impl Lookups {
         self.cache.lock().is_on()
     }
 
-    /// Whether the cache is on and the catalog has not rejected its lease request.
+    /// Whether a lease can be expected soon: the cache is on, and the catalog has neither rejected the last request for
+    /// a lease nor been found disconnected.
     pub(crate) fn waits_for_lease(&self) -> bool {
         self.is_on() && !self.is_refused.load(Ordering::Relaxed)
     }
@@ -140,6 +142,7 @@ impl Lookups {
         self.change(Cache::leased_until)
     }
 
+    /// Sets the metrics that say whether the cache has a lease, how many stocks it holds, and how many fit.
     pub(crate) fn update_gauges(&self) {
         metrics::CACHE_LEASED.gauge().set(f64::from(u8::from(self.leased_until().is_some())));
         metrics::CACHE_ENTRIES.gauge().set(self.cache.lock().len() as f64);
@@ -185,7 +188,8 @@ impl Lookups {
     /// notice.
     fn change<R>(&self, act: impl FnOnce(&mut Cache, MonotonicTime) -> R) -> R {
         let mut cache = self.cache.lock();
-        // After half an invalidation, the cache would go on returning old values under a valid lease.
+        // A panic in `act` aborts the process. Otherwise a half-finished invalidation could leave old values in the
+        // cache, which it would go on returning under a valid lease.
         let _guard = AbortOnPanic;
         let before = cache.counts();
         let result = act(&mut cache, self.clock.now());
@@ -193,7 +197,7 @@ impl Lookups {
         if after.lapses != before.lapses {
             self.counters.lease_lapses.increment(1);
         }
-        // Under the lock, so that the cache log has the changes in order.
+        // Append the line while holding the lock, so that the cache log has the changes in order.
         if let Some(log) = &self.log
             && after.changes != before.changes
         {

@@ -59,6 +59,8 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
+    /// Creates the record of a frontend that has observed nothing yet. `patience` is how long a lookup waits for its
+    /// first source before it asks the other one too.
     pub(crate) fn new(patience: Duration) -> Self {
         Self {
             patience,
@@ -79,6 +81,7 @@ impl Routing {
     /// Records the catalog's response to the renewal that was sent at `asked_at`.
     pub(crate) fn responded(&mut self, asked_at: MonotonicTime, serving: Serving, now: MonotonicTime) {
         self.connection = Connection::Open(serving);
+        // The catalog answers in order, so all renewals up to this one are settled.
         self.unanswered.retain(|sent_at| *sent_at > asked_at);
         self.catalog_times = [now.since(asked_at), self.catalog_times[0]];
     }
@@ -89,6 +92,7 @@ impl Routing {
         self.unanswered.clear();
     }
 
+    /// Whether the link to the catalog has closed or could not be opened. This is false during the first attempt.
     pub(crate) fn is_disconnected(&self) -> bool {
         self.connection == Connection::Closed
     }
@@ -115,13 +119,15 @@ impl Routing {
         if self.is_silent(now) || (self.is_outdated() && need != Need::Any) {
             return Source::Leader;
         }
+        // Use the faster of the last two renewals, so that a single slow one does not send lookups to the leader.
         let catalog_time = self.catalog_times[0].min(self.catalog_times[1]);
         if need != Need::Quickest || catalog_time <= QUICK {
             return Source::Catalog;
         }
         let (leader_time, valid_until) = self.leader_time;
         if now >= valid_until {
-            // Only this lookup tries, because the leader may be even slower, or unreachable.
+            // The leader's time is outdated, so this lookup goes there to measure it. Until it returns, we record the
+            // catalog's time in its place. That keeps other lookups away from a leader that may be even slower.
             self.leader_took(catalog_time, now);
             return Source::Leader;
         }

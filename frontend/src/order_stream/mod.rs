@@ -72,6 +72,8 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
+    /// Creates the shared state for at most `streams_max` open streams. An idle stream sends a comment every
+    /// `keep_alive_every`, and all streams end at `shutdown`. The caller must also run `run_poller`.
     pub(crate) fn new(
         gateway: Gateway,
         streams_max: usize,
@@ -105,7 +107,8 @@ impl Streams {
         let Some(slot) = self.slots.try_take_one(&Client::current()) else {
             return Err(ApiError::new(ErrorKind::Overloaded, "too many open order streams; try again later"));
         };
-        // Also for a client that has a cursor. A frontend without a leader must refuse, so that the client tries another.
+        // Ask the leader for its newest event even if the client has a cursor. A frontend without a leader then fails
+        // here, so that the client tries another frontend.
         let end = filter.view.cursor(self.end().await?.end);
         let first = subscription::first_chunk(after, end, filter.view, self.gateway.cluster());
         Ok(Subscription::new(Arc::clone(self), first, filter, Box::new(may_read), slot))
@@ -113,6 +116,7 @@ impl Streams {
 
     /// Makes the poller read now, because there are probably new orders.
     pub(crate) fn wake(&self) {
+        // Each subscription holds a receiver of the buffer. Without any, the poller has nothing to do.
         if self.ring.receiver_count() > 0 {
             self.wakeup.notify_one();
         }
@@ -127,6 +131,7 @@ impl Streams {
     /// Reads one page of the events after number `after` from the leader. Fails if their numbers have a gap.
     async fn events(&self, after: u64) -> Result<FoundEvents, ApiError> {
         let found = self.gateway.query(FindEvents { after, limit: PAGE_ORDERS_MAX, ..FindEvents::default() }).await?;
+        // The numbers must be `after + 1`, `after + 2`, and so on.
         if found.events.iter().zip(after..).any(|(event, previous)| event.number() - 1 != previous) {
             return Err(ApiError::new(ErrorKind::Internal, "the leader's events have a gap; run: bazaar check"));
         }
@@ -136,6 +141,7 @@ impl Streams {
     /// Reads up to `limit` orders after number `after` from the leader. Fails if their numbers have a gap.
     async fn page(&self, after: u64, limit: usize) -> Result<Page<ReadOrder>, ApiError> {
         let page = self.gateway.query(OrdersAfter { after, limit }).await?;
+        // The numbers must be `after + 1`, `after + 2`, and so on.
         if page.items.iter().zip(after..).any(|(order, previous)| order.number - 1 != previous) {
             return Err(ApiError::new(ErrorKind::Internal, "the leader's orders have a gap; run: bazaar check"));
         }

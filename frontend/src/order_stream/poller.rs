@@ -23,6 +23,7 @@ impl Streams {
         loop {
             self.wakeup.notified().await;
             if self.ring.receiver_count() > 0 {
+                // Poll until the last subscription has dropped its receiver, which closes the channel of the buffer.
                 tokio::select! {
                     () = self.ring.closed() => {}
                     never = self.poll() => match never {},
@@ -57,6 +58,7 @@ impl Streams {
         loop {
             let asked_at = Instant::now();
             match self.events(last).await {
+                // The leader has fewer events than we have read, or its event `last` has another time than ours.
                 Ok(found) if found.end.events < last || found.previous_time != last_time => return,
                 Ok(FoundEvents { events, next, .. }) => {
                     let has_news = !events.is_empty();
@@ -68,6 +70,7 @@ impl Streams {
                     self.ring.send_if_modified(|ring| {
                         let ring = ring.as_mut().expect("poll has set it");
                         ring.extend(events);
+                        // There is no further page, so the buffer has everything that the leader had at `asked_at`.
                         if next.is_none() {
                             ring.current_at = Some(asked_at);
                         }
@@ -83,7 +86,8 @@ impl Streams {
                     pause = PAUSE_MAX;
                 }
             }
-            // Every trade wakes the poller. Without a pause that cannot be cut short, each would cost a quorum read.
+            // Always sleep for a short time that no wakeup can end. Every trade wakes the poller, and each one would
+            // otherwise cost a read that the leader must confirm with a quorum.
             sleep(PAUSE_MIN).await;
             let _ = timeout(pause, self.wakeup.notified()).await;
         }

@@ -39,6 +39,7 @@ impl View {
         if self == Self::Orders { progress.orders } else { progress.events }
     }
 
+    /// The word for one item of this stream, for messages to the client.
     pub(super) fn noun(self) -> &'static str {
         if self == Self::Orders { "order" } else { "event" }
     }
@@ -65,10 +66,11 @@ struct Buffered {
 /// An event as each kind of reader sees it. The first reader serializes it for all others.
 #[derive(Debug, Default)]
 struct Serialized {
-    /// The form for readers with the token that has caused the event. The next fields are for other readers: those that
-    /// see only some accounts, and those that see all.
+    /// The form for readers with the token that has caused the event.
     own: OnceLock<Bytes>,
+    /// The form for other readers that may not see all accounts.
     restricted: OnceLock<Bytes>,
+    /// The form for other readers that may see all accounts.
     others: OnceLock<Bytes>,
 }
 
@@ -142,6 +144,7 @@ impl Ring {
         }
         let first = self.events.partition_point(|buffered| view.cursor(buffered.event.progress()) <= cursor);
         let mut weight = 0;
+        // Take events until the chunk has reached its weight. The first event is always taken, however heavy it is.
         let fits = |buffered: &&Buffered| {
             weight += buffered.event.weight();
             weight - buffered.event.weight() < CHUNK_ORDERS_MAX

@@ -78,20 +78,22 @@ impl Subscription {
         let began = Instant::now();
         let cursor = self.after;
         while began.elapsed() < UNCONFIRMED_MAX {
-            // The body is sent after the handler has returned, outside the scope of the client's token.
+            // Charge the reads to the stream's client explicitly. The body is sent after the handler has returned, so
+            // the task no longer knows that client by itself.
             let client = self.slot.client().clone();
             let chunk = shutdown.run_until_cancelled(timeout(keep_alive_every, client.scope(self.chunk()))).await?;
             if !(self.may_read)() {
                 return None;
             }
+            // `Err` means that no chunk has come within the keep-alive interval.
             if let Ok(chunk) = chunk {
                 let Chunk { bytes, last, count } = chunk?;
                 self.after = last;
                 self.streams.sent.increment(count);
                 return Some(bytes);
             }
-            // A comment says that nothing has happened, so the leader must have said so. Either it had no new events,
-            // or the filter has left them all out.
+            // A keep-alive comment tells the client that nothing has happened, so we send it only if the leader has
+            // confirmed that. Either the filter has left out all new events, or the leader has had none.
             if self.after > cursor || self.was_current_after(began) {
                 return Some(KEEP_ALIVE);
             }
@@ -132,9 +134,11 @@ impl Subscription {
                 }
             };
             match chunk {
-                // The filter has left nothing. Waiting on lets `next` send its comments in time.
+                // The filter has removed every event of this chunk. Advance the cursor and keep waiting, so that the
+                // timeout in `next` can still fire and send a keep-alive comment.
                 Some(chunk) if chunk.bytes.is_empty() => self.after = chunk.last,
                 Some(chunk) => return Some(chunk),
+                // The read from the leader has failed, so try again after a pause.
                 None => sleep(RETRY_PAUSE).await,
             }
         }
@@ -152,7 +156,8 @@ impl Subscription {
             let found = self.streams.gateway.query(query).await.ok()?;
             return Some(chunk_of(found.next.unwrap_or(found.end.events), cluster, found.events, &self.filter));
         }
-        // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
+        // For a single account, first try the leader's index of orders. The client's last order can be millions of
+        // orders ago, and the index skips those of other accounts.
         if self.filter.account != AccountFilter::Any {
             let account = self.filter.account.clone();
             let query = FindOrders {
@@ -198,7 +203,8 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
     let reason = if named.is_some() && named != cluster {
         "the cluster was restored from a backup or replaced".to_owned()
     } else if after > end {
-        // Waiting for this number would silently skip all orders up to it.
+        // The cursor lies beyond the leader's newest number. Waiting for that number would silently skip all orders up
+        // to it, so we reset the stream.
         format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
     } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
         // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
@@ -210,6 +216,7 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
 }
 
 impl Drop for Subscription {
+    /// Lowers the metric that counts the open streams.
     fn drop(&mut self) {
         self.streams.open.decrement(1);
     }

@@ -35,11 +35,14 @@ pub(super) fn state(view: &View) -> Markup {
 /// the boxes, so that they cross no text.
 pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     let count = view.replicas.len().max(1) as i32;
+    // The replicas have columns of equal width. `xs` pairs each replica with the centre of its column, in percent, and
+    // `x_of` finds that position for a replica that is reachable.
     let centre = |(place, replica): (i32, _)| (replica, 50 * (2 * place + 1) / count);
     let xs: Vec<(&ReplicaState, i32)> = (0..).zip(&view.replicas).map(centre).collect();
     let x_of = |id| xs.iter().find(|(replica, _)| Some(replica.id) == id && replica.is_reachable()).map(|(_, x)| *x);
     let leader = x_of(view.leader().map(|leader| leader.id));
     let is_catalog_ready = view.catalog_problem.is_none();
+    // A state is a pair of a CSS class and the text to show.
     let state = |is_ready| if is_ready { ("up", "ready") } else { ("waiting", "not ready") };
     let catalog = if view.catalog_answers { state(is_catalog_ready) } else { ("down", "down") };
     html! {
@@ -86,6 +89,7 @@ fn cut(x: i32) -> Markup {
     }
 }
 
+/// Defines the two SVG arrowheads to which the lines of the diagram refer: a plain one, and one for trades.
 fn arrow_heads() -> Markup {
     html! {
         defs {
@@ -114,6 +118,7 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     };
     let id = format!("replica-{}", replica.id);
     let mut verbs = verbs(&id).to_vec();
+    // Only a running process can be paused, and only a running replica can be isolated or healed.
     if verbs.contains(&Verb::Pause) {
         verbs.push(if replica.is_isolated() { Verb::Heal } else { Verb::Isolate });
     }

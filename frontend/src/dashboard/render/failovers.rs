@@ -22,6 +22,7 @@ pub(super) fn list(view: &View) -> Markup {
     }
 }
 
+/// Renders the headline of a failover: its time as `HH:MM:SS`, the new leader, and how long trades were interrupted.
 fn title(failover: &Failover) -> Markup {
     html! {
         time { (&clock(failover.elected)[..8]) } " replica " (failover.leader) " took over in term " (failover.term)
@@ -50,6 +51,7 @@ fn details(failover: &Failover) -> Markup {
 /// down, and are noted a little late. So they are moved as far as necessary to fit between the times of this frontend.
 fn steps(failover: &Failover) -> Vec<(String, f64)> {
     let mut steps = Vec::new();
+    // The steps of the election are moved to lie between `earliest` and `latest`. `add` skips a step without a time.
     let mut earliest = f64::MIN;
     let mut latest = f64::MAX;
     let mut add = |at: Option<f64>, what: String| steps.extend(at.map(|at| (what, at)));
@@ -81,7 +83,8 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
     for (at, what) in late_votes.into_iter().chain(&failover.overwrites) {
         add(Some(at.max(earliest)), what.clone());
     }
-    // Stable, so this only places the moment at which the frontend gave up, which no replica waits for.
+    // The sort is stable, so steps with equal times keep the order from above. It is needed mainly for the moment at
+    // which the frontend gave up on the old leader, which can lie anywhere in the election.
     steps.sort_by(|one, other| one.1.total_cmp(&other.1));
     steps
 }

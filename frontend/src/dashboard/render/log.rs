@@ -67,7 +67,7 @@ fn window(name: &str, title: &str, lanes: &Lanes<'_>, indexes: &RangeInclusive<u
 fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, indexes: &RangeInclusive<u64>) -> Markup {
     let replica = lane.replica;
     let committed = lane.log.as_ref().and_then(|log| log.committed).map(|entry| entry.index);
-    // The Tab key stops once per row, at its newest entry.
+    // The Tab key stops only once per row. `stop` is the index at which it does: the row's newest entry.
     let stop = indexes.clone().rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
     html! {
         tr.lane.stale[!replica.is_reachable()] data-replica=(replica.id) {
@@ -110,7 +110,7 @@ pub(super) fn events(view: &View) -> Markup {
         @for (id, event) in &view.events {
             p data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
                 time { (&clock(event.unix_ms as f64)[..8]) }
-                // A replica that starts has not read its term yet.
+                // Term 0 is left out. It only means that a starting replica has not read its term yet.
                 @if event.term > 0 { " term " (event.term) "," }
                 " replica " (id) ": " (event.what)
             }

@@ -41,6 +41,7 @@ pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)
 /// Renders the complete page. `parts` is `None` if the client may not read without a token; the page's script then asks
 /// the user for one. `is_playground` adds the hints for the buttons that control a local cluster.
 pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
+    // This renders the container of one part, with its current HTML. `changed_after(0)` returns all parts.
     let part = |name: &str| {
         let html = parts.and_then(|parts| parts.changed_after(0).find(|part| part.name == name));
         html! { div id={ "part-" (name) } { (PreEscaped(html.map_or("", |part| &*part.html))) } }
@@ -76,6 +77,7 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
     document("Stock bazaar", &body)
 }
 
+/// Renders a section of the page with the heading `title`. `id` is the HTML id of the section.
 fn section(id: &str, title: &str, content: &Markup) -> Markup {
     html! {
         section id=(id) tabindex="-1" aria-labelledby={ (id) "-title" } {

@@ -9,6 +9,7 @@ pub(super) fn clock(unix_ms: f64) -> String {
     format!("{:02}:{:02}:{:02}.{:03}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60, ms % 1_000)
 }
 
+/// Formats a duration in milliseconds, such as `9.1 ms`.
 pub(super) fn millis(span: Duration) -> String {
     ms(span.as_secs_f64() * 1_000.0)
 }

@@ -55,8 +55,8 @@ pub struct StockResponse {
 }
 
 impl StockResponse {
-    /// # Panics
-    /// If the id of the cluster is not valid in a header.
+    /// Serializes a stock once for all later responses. `cluster` is the cluster from which the stock was read, and
+    /// becomes part of the `ETag`. Panics if the id of the cluster is not valid in a header.
     pub fn new(stock: &Stock, cluster: Option<Arc<str>>) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).expect("the id of the cluster was checked");
         let version = ClusterNumber { number: stock.version, cluster };
@@ -117,10 +117,12 @@ impl Cache {
         self.entries.is_some()
     }
 
+    /// The number of stocks that have a value. Invalidated entries do not count.
     pub(crate) fn len(&self) -> usize {
         self.responses().count()
     }
 
+    /// The maximum number of entries, or 0 if the cache is off.
     pub(crate) fn capacity(&self) -> usize {
         self.entries.as_ref().map_or(0, |entries| entries.cap().get())
     }
@@ -130,8 +132,9 @@ impl Cache {
         self.counts
     }
 
-    /// The end of the current lease. Each lookup asks this. A timer would not do: a process that was paused could serve a
-    /// lookup before the timer fires.
+    /// Returns the end of the current lease, or `None` if there is no valid lease at `now`. An expired lease is cleared
+    /// and counted. Every lookup calls this instead of relying on a timer, because a process that was paused could
+    /// serve a lookup before the timer fires.
     pub fn leased_until(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         if self.lease_end.is_some_and(|end| now >= end) {
             self.lease_end = None;
@@ -156,12 +159,13 @@ impl Cache {
         let Some(entries) = &mut self.entries else { return };
         let name = response.stock.name;
         match entries.peek_mut(&name) {
-            // Several lookups have missed at the same time.
+            // Several lookups have missed at the same time, and an earlier one has already stored this value.
             Some(Entry { response: Some(cached), .. }) => {
                 assert_eq!(cached.stock, response.stock, "a stock changes only after its invalidation");
                 return;
             }
-            // Only lookups change the LRU order.
+            // The entry was invalidated. It gets the new value but keeps its place, because only lookups change the LRU
+            // order.
             Some(entry) => entry.response = Some(response),
             None => drop(entries.put(name, Entry { response: Some(response), unread_changes: 0 })),
         }
@@ -189,6 +193,7 @@ impl Cache {
 
     /// Drops stocks that are about to change. Returns those to fetch again before a client asks for them (ADR 0022).
     pub fn invalidate(&mut self, stocks: &InvalidatedStocks) -> Vec<StockName> {
+        // An invalidation that names no stocks applies to all of them.
         let InvalidatedStocks::Named(names) = stocks else {
             self.clear();
             return Vec::new();
@@ -199,11 +204,13 @@ impl Cache {
         names.iter().filter(|name| self.awaits(name)).take(PREFETCHES_MAX).copied().collect()
     }
 
-    /// Records a lease for which the frontend has asked at `asked_at`. It starts at that time. For the catalog it starts
-    /// later, when it grants the lease, so the cache always stops first.
+    /// Records a lease of `duration` that the catalog has granted. The cache counts the lease from `asked_at`, when the
+    /// frontend sent its request. The catalog counts it from the later moment of the grant, so the cache always stops
+    /// using the lease before the catalog considers it ended.
     pub fn renewed(&mut self, asked_at: MonotonicTime, duration: Duration, now: MonotonicTime) {
         let end = asked_at.plus(duration);
-        // A slow reply can bring a lease that has expired already, or one that is shorter than the current one.
+        // A slow reply can bring a lease that has already expired, or that ends before the current one. Ignore the
+        // former, and keep whichever end is later.
         if end > now {
             self.lease_end = self.leased_until(now).max(Some(end));
         }
@@ -211,7 +218,8 @@ impl Cache {
 
     /// Ends the lease and empties the cache. Call this when the link to the catalog ends.
     ///
-    /// The link has closed. Invalidations may have been lost with it, and the next link knows nothing of these entries.
+    /// Invalidations may have been lost with the link, and the catalog does not know on the next link which stocks this
+    /// cache has. So no entry can be trusted any more.
     pub fn disconnect(&mut self) {
         self.lease_end = None;
         self.clear();
@@ -222,10 +230,12 @@ impl Cache {
         self.responses().map(|response| response.stock.name)
     }
 
+    /// Iterates over the cached values, most recently used first. Invalidated entries are skipped.
     fn responses(&self) -> impl Iterator<Item = &Arc<StockResponse>> {
         self.entries.iter().flatten().filter_map(|(_, entry)| entry.response.as_ref())
     }
 
+    /// Removes all entries but keeps the lease. This counts as a change only if there were entries.
     fn clear(&mut self) {
         if let Some(entries) = self.entries.as_mut().filter(|entries| !entries.is_empty()) {
             entries.clear();
