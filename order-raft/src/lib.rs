@@ -14,9 +14,10 @@
 //! each replica *applies* the entries, one after the other, to its own copy of the stocks and orders, which Raft calls
 //! the *state machine*.
 //!
-//! The result of applying an entry depends only on the entries before it. It never depends on a clock or a random
-//! number; even the time of an order is written in the entry. So all replicas sell the mug to the same customer, and
-//! reject the other one. What remains is to keep the logs equal while processes crash and messages get lost.
+//! The result of applying an entry depends only on that entry and the entries before it. It never depends on a clock or
+//! a random number; even the time of an order is written in the entry. So all replicas sell the mug to the same
+//! customer, and reject the other one. What remains is to keep the logs equal while processes crash and messages get
+//! lost.
 //!
 //! # Leaders, terms and quorums
 //!
@@ -82,7 +83,8 @@
 //!   leader holds back the response to a trade until no copy can show the old quantity: see [`catalog_sync`].
 //! - **Batches.** Under load, many requests share one entry, and thereby one fsync: see [`proposer`].
 //! - **Quick failovers.** Followers see that the leader's connections have closed, and need not wait for a timeout. A
-//!   leader that is stopping or badly placed hands over: see [`leadership`].
+//!   leader hands over to another replica before it stops, if no frontend can reach it, or if that replica has a much
+//!   shorter round trip to a quorum: see [`leadership`].
 //! - **Distrust of disks.** Raft assumes that a disk keeps what it has synced. We check that ([`raft`]). A replica that
 //!   has lost its log never votes under its old id again ([`membership`]), and repairs itself ([`startup`]).
 //! - **A way back from a disaster.** If most replicas are lost, an operator creates a new cluster from a backup, or

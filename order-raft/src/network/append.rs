@@ -25,7 +25,7 @@ use super::{
 };
 use crate::raft::types::{LogId, TypeConfig};
 
-/// Most appends in flight to one follower.
+/// The maximum number of appends that have been sent to one follower and still wait for their reply.
 const PIPELINE_APPENDS_MAX: usize = 16;
 /// If no entries follow a commit for this long, the follower gets the commit index in an append of its own.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
@@ -34,12 +34,14 @@ const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
 /// How long the next heartbeat waits for the reply to this one. Reads that arrive meanwhile share that next heartbeat.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(5);
-/// If the first append of a stream has more bytes of commands than this, the leader first asks whether the follower can
-/// use it.
+/// If the first append of a stream has more bytes of commands than this, the leader first asks the follower whether it
+/// needs these entries and would accept them.
 const GUESS_BYTES_MAX: usize = 64 * 1024;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Response = AppendEntriesResponse<TypeConfig>;
+/// The result of one append, as openraft expects it. The outer error means that the call failed. The inner error means
+/// that the follower rejected the append. `Ok(Ok(id))` means that the follower's log matches the leader's up to `id`.
 pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A follower, and the link over which this leader sends it entries or heartbeats.
@@ -70,7 +72,7 @@ impl Follower {
                     peers.acknowledged.notify_waiters();
                 }
                 Response::HigherVote(vote) => peer.state().higher_vote = Some(vote),
-                // The follower's log has changed since it voted.
+                // The follower's log has changed since it voted, so forget which entries it had then.
                 Response::Conflict if has_entries => peer.state().common_log = None,
                 Response::Conflict | Response::PartialSuccess(_) => {}
             }
@@ -82,19 +84,24 @@ impl Follower {
     }
 }
 
-/// Sends `first` and all of `rest`, and returns the results in order. The stream may end early; Raft then starts
-/// another.
+/// Replicates log entries to one follower: sends the append `first` and then each append of `rest`, and returns a
+/// stream with their results in order. That stream ends after the first append that is not accepted completely, or
+/// after `first` if its entries need not be sent. Raft then calls this function again for the remaining entries.
 pub(super) async fn replicate(
     follower: Follower,
     mut first: Request,
     rest: impl Stream<Item = Request> + Send + Unpin + 'static,
 ) -> Result<BoxStream<'static, AppendItem>, PeerError> {
-    // Raft finds the end of a follower's log by bisection, with a stream for each guess, and sends entries with each.
-    // Unaided, that costs a new leader a dozen round trips, and a narrow link a dozen megabytes.
+    // A new leader finds the end of a follower's log by bisection, and calls this function with a batch of entries for
+    // each guess. Sending them all would cost a dozen round trips and a dozen megabytes, so two shortcuts come first.
+    // The first shortcut removes from `first` the entries that the follower is known to have.
     let had_all = skip_common_entries(&follower.peer, &mut first);
     if had_all {
+        // Nothing is left to send. Report success up to the last removed entry, which is now `prev_log_id`. The two
+        // `Ok`s mean that the call worked and that the follower accepted it.
         return Ok(stream::iter([Ok(Ok(first.prev_log_id))]).boxed());
     }
+    // The second shortcut tests a large append with two empty ones. `Some` is the result that the append would have.
     let guessed = try_without_entries(&follower, &first).await?;
     if let Some(item) = guessed {
         return Ok(stream::iter([item]).boxed());
@@ -110,6 +117,7 @@ pub(super) async fn replicate(
             async move {
                 match reply.await {
                     Ok(response) => append_item(response, previous, last),
+                    // `false` marks the append as not completely accepted, which ends the stream.
                     Err(error) => (Err(error.into()), false),
                 }
             }
@@ -118,9 +126,9 @@ pub(super) async fn replicate(
     Ok(until_incomplete(Box::pin(replies)).boxed())
 }
 
-/// Removes the entries that the follower had when it voted for this leader. Returns whether it had all of them.
-///
-/// They are from earlier terms, so counting the follower for them commits nothing (Raft paper, section 5.4.2).
+/// Removes from `request` the entries that the follower already had when it voted for this leader, and sets
+/// `prev_log_id` to the last removed entry. Returns true if entries were removed and none is left to send. The removed
+/// entries are from earlier terms, so counting the follower as having them commits nothing (Raft paper, section 5.4.2).
 fn skip_common_entries(peer: &Peer, request: &mut Request) -> bool {
     let term = request.vote.leader_id.term;
     let Some((_, end)) = peer.state().common_log.filter(|(voted, _)| *voted == term) else { return false };
@@ -143,9 +151,12 @@ async fn try_without_entries(follower: &Follower, request: &Request) -> Result<O
     let previous = request.prev_log_id;
     let last = last_log_id(request);
     let response = match future::try_join(has(previous), has(last)).await? {
+        // The follower has the previous entry but not the last one, so it needs the entries and will accept them.
         (Response::Success, Response::Conflict) => return Ok(None),
+        // Otherwise the first reply that is not a success decides. Two successes mean that it has all entries.
         (Response::Success, response) | (response, _) => response,
     };
+    // `.0` is the result for Raft, without the flag that only a pipeline needs.
     Ok(Some(append_item(response, previous, last).0))
 }
 
@@ -160,8 +171,8 @@ pub(super) async fn heartbeat(
     let reply = follower.append(request);
     let Follower { peers, peer, link } = follower;
     let reply = tokio::spawn(async move {
-        // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower's
-        // log went backwards, and that it must not vote.
+        // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower
+        // has lost that entry. Tell the follower, which then stops for a repair instead of voting.
         if let (Ok(Response::Conflict), Some(entry)) = (reply.await, matched) {
             link.send(&ToPeer::Forgotten(entry), None);
         }
@@ -170,7 +181,9 @@ pub(super) async fn heartbeat(
     let _ = tokio::time::timeout(HEARTBEAT_WAIT_MAX, reply).await;
     let state = peer.state();
     match (state.higher_vote, state.acknowledged(vote.leader_id.term)) {
+        // The follower knows a later leader or candidate, so Raft must step down.
         (Some(higher), _) if higher > vote => Ok(Err(StreamAppendError::HigherVote(higher))),
+        // The follower has accepted this leader recently, so report a successful heartbeat.
         (_, Some(ack)) if ack.received.elapsed() < peers.ack_age_max => Ok(Ok(matched)),
         _ => Err(PeerError::Failed(format!("no answer within {:?}", peers.ack_age_max))),
     }
@@ -194,6 +207,7 @@ fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl
 /// follower to apply an entry, and applying many entries together is much less work. Each heartbeat still carries the
 /// index, so the follower is never far behind.
 pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
+    // The bytes of commands that were sent since an append last carried the commit index.
     let mut untold_bytes = 0;
     appends.map(move |mut request| {
         untold_bytes += command_bytes(&request);
@@ -206,6 +220,7 @@ pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stre
     })
 }
 
+/// The total size of the commands in the entries of `request`. Blank and membership entries count as zero.
 fn command_bytes(request: &Request) -> usize {
     let bytes = request.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(command) => command.bytes.len(),
@@ -241,10 +256,12 @@ pub fn append_item(response: Response, previous: Option<LogId>, last: Option<Log
     (Ok(response.into_stream_result(previous, last)), is_complete)
 }
 
-/// Ends a pipeline after the first append that was not accepted completely. The later ones cannot succeed.
+/// Passes on the results of pipelined appends, up to and including the first one whose flag is false, which means that
+/// the follower did not accept all its entries. The later appends cannot succeed, because they would leave a gap.
 fn until_incomplete(
     replies: impl Stream<Item = (AppendItem, bool)> + Send + Unpin,
 ) -> impl Stream<Item = AppendItem> + Send {
+    // The state is the stream of the remaining replies, or `None` once the output must end.
     stream::unfold(Some(replies), |replies| async move {
         let mut replies = replies?;
         let (item, is_complete) = replies.next().await?;

@@ -31,11 +31,13 @@ impl From<PeerError> for RPCError<TypeConfig> {
     }
 }
 
-/// Sends the message that `make` builds at once. The returned future waits for the reply, or until the link closes.
+/// Calls another replica over `link`. `make` builds the message from the address for its reply, and the message is sent
+/// at once. The returned future waits for the reply, or until the link closes.
 pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
     link: &LinkSender<ToPeer>,
     make: F,
 ) -> impl Future<Output = Result<T, PeerError>> + use<T, F> {
     let reply = link.call(make, None);
+    // The first error means that no reply came. The second is a reply in which the peer reports a failure.
     async move { reply.await.map_err(|_| PeerError::Closed)?.map_err(PeerError::Failed) }
 }

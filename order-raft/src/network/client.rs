@@ -59,7 +59,9 @@ pub struct PeerNetwork {
     connector: Connector,
     check: SnapshotCheck,
     on_event: OnEvent,
+    /// How long to wait after a peer has rejected a snapshot, before Raft may send it again.
     pub(super) rejected_snapshot_pause: Duration,
+    /// The links to each peer. The references are weak, so the links close when their last user drops them.
     connections: Arc<Mutex<BTreeMap<RaftId, Weak<PeerLinks>>>>,
 }
 
@@ -70,6 +72,8 @@ pub struct PeerLinks {
 }
 
 impl PeerNetwork {
+    /// Creates a network without any links yet. `check` verifies each snapshot before it is sent, and `on_event`
+    /// records that a snapshot was sent or rejected.
     pub fn new(peers: Arc<Peers>, connector: Connector, check: SnapshotCheck, on_event: OnEvent) -> Self {
         Self {
             peers,
@@ -101,6 +105,8 @@ impl PeerNetwork {
         connection
     }
 
+    /// Creates a client for the replica `target`, whose addresses are in `member`. The client sends its appends over
+    /// the link of the kind `appends`, and keeps both links to the replica open while it exists.
     fn client(&self, target: RaftId, member: &Member, appends: LinkKind) -> PeerClient {
         PeerClient {
             network: self.clone(),
@@ -112,7 +118,8 @@ impl PeerNetwork {
     }
 }
 
-/// Dials one link, again whenever it closes, and records the statuses that arrive over it. Never returns.
+/// Keeps one link to the peer at `address` open, by dialing again whenever the link closes or a dial fails. Publishes
+/// the result of each dial in the peer's record, and stores each status that the peer sends. Never returns.
 async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHello, address: String) {
     let peer = peers.get(hello.to);
     let from = Identity::Replica(hello.from.replica);
@@ -138,10 +145,12 @@ async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHell
 impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = PeerClient;
 
+    /// Creates the client with which Raft sends log entries, snapshots and requests for votes to `target`.
     async fn new_client(&mut self, target: RaftId, member: &Member) -> PeerClient {
         self.client(target, member, LinkKind::Bulk)
     }
 
+    /// Creates the client for heartbeats to `target`. They use the control link, so they never wait behind entries.
     async fn new_heartbeat_client(&mut self, target: RaftId, member: &Member) -> PeerClient {
         self.client(target, member, LinkKind::Control)
     }
@@ -170,6 +179,8 @@ impl PeerClient {
         result.map_err(|failure| PeerError::Unreachable(failure.text))
     }
 
+    /// Returns a handle for sending appends to the peer. If the link for appends is closed, waits for the next attempt
+    /// to dial it, and fails if that attempt fails.
     async fn follower(&self) -> Result<Follower, PeerError> {
         let link = self.link(self.appends).await?;
         Ok(Follower { peers: Arc::clone(&self.network.peers), peer: Arc::clone(&self.peer), link })
@@ -181,6 +192,7 @@ impl PeerClient {
 struct SendingSnapshot<'a>(&'a Peer);
 
 impl<'a> SendingSnapshot<'a> {
+    /// Marks `peer` as receiving a snapshot, until the returned guard is dropped.
     fn to(peer: &'a Peer) -> Self {
         peer.state().snapshots += 1;
         Self(peer)
@@ -189,6 +201,7 @@ impl<'a> SendingSnapshot<'a> {
 
 impl Drop for SendingSnapshot<'_> {
     fn drop(&mut self) {
+        // `self.0` is the peer, which now has one transfer less in progress.
         self.0.state().snapshots -= 1;
     }
 }
@@ -196,6 +209,7 @@ impl Drop for SendingSnapshot<'_> {
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotDir;
 
+    /// Sends a single append to the peer, and waits for the reply.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -204,6 +218,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(self.follower().await?.append(request).await?)
     }
 
+    /// Sends the appends that Raft produces in `input`, and returns their results in order. A client on the control
+    /// link sends only the first one, as a heartbeat. A client on the bulk link pipelines them.
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -213,8 +229,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // After a failure, Raft pauses by delaying the first request. So take the link only when that request is
-            // here.
+            // After a failure, Raft pauses by delaying the first request. The link may close and reopen during that
+            // pause, so wait for the request first, and only then take the link.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let follower = self.follower().await?;
             let results: BoxStream<'s, AppendItem> = match self.appends {
@@ -225,6 +241,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         })
     }
 
+    /// Asks the peer to vote for this replica. If the peer does, this also records up to which index the two logs are
+    /// equal, so that this replica need not send those entries once it leads.
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -232,11 +250,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = request.vote;
         let own = request.last_log_id;
+        // Hold back this replica's election timer while the election makes progress.
         self.network.peers.note_voting();
         let link = self.link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
         // Two logs that end in the same term are prefixes of the log of that term's leader (Raft paper, section 5.3).
-        // The voter has synced its log along with its vote, and only a later leader can make it remove entries.
+        // So they are equal up to the end of the shorter one. They stay equal, because the voter has synced its log
+        // along with its vote, and only a later leader can make it remove entries.
         if response.vote_granted
             && response.vote == vote
             && let (Some(own), Some(other)) = (own, response.last_log_id)
@@ -247,6 +267,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(response)
     }
 
+    /// Asks the peer whether it would vote for this replica. Unlike a real vote, the question changes no term.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -257,6 +278,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(response)
     }
 
+    /// Verifies a snapshot, sends it to a follower that needs purged entries, and waits until the follower has
+    /// installed it. Raft aborts the transfer by completing `cancel`. If the snapshot is damaged or rejected, the error
+    /// is returned only after a pause, which delays Raft's next attempt.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -281,7 +305,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
         let sent = match checked {
-            // Raft tries again. By then there is a new checkpoint, or this replica has handed over.
+            // The check found the snapshot damaged, so it is not sent. When Raft tries again, there is a new
+            // checkpoint, or this replica has handed over its leadership.
             Ok(Err(damage)) => Err(PeerError::Failed(damage.to_string())),
             _ => tokio::select! {
                 biased;
@@ -311,6 +336,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(response)
     }
 
+    /// Tells the peer that this leader is handing over, and to whom. If the peer is the successor, it starts an
+    /// election.
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,

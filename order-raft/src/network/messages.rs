@@ -24,7 +24,9 @@ use crate::{
 /// Which of the two links to a peer. They are separate, so that no vote or heartbeat waits behind a long transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkKind {
+    /// Carries votes, heartbeats and statuses.
     Control,
+    /// Carries log entries and snapshots.
     Bulk,
 }
 
@@ -113,6 +115,7 @@ pub struct PeerStatus {
     pub quorum_round_trip: Option<Duration>,
     /// How long the sender's disk needs for a sync.
     pub sync_time: Duration,
+    /// The leader that the sender no longer hears; `None` if the sender has not lost its leader.
     pub lost_leader: Option<LostLeader>,
 }
 

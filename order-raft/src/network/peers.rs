@@ -44,7 +44,7 @@ pub struct Peers {
     pub(crate) acknowledged: Notify,
     /// Notified whenever a status arrives, a link closes, a dial fails, or an election makes progress.
     pub(crate) changed: Notify,
-    /// Why peers reject this replica's snapshots.
+    /// For each peer that rejects this replica's snapshots, the reason of the last rejection.
     pub(super) refusals: Problems<RaftId>,
     pub(crate) clock: Clock,
     pub(crate) promises: Mutex<Promises>,
@@ -64,6 +64,7 @@ pub struct Peers {
     /// The leader that this replica no longer hears, if any. Each change is sent to the peers at once.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
+    /// A leader that has sent nothing for this long counts as silent.
     pub(crate) leader_silence_max: Duration,
     /// A heartbeat counts as answered if the follower's newest acknowledgement is younger than this.
     pub(crate) ack_age_max: Duration,
@@ -84,6 +85,8 @@ pub enum Liveness {
 }
 
 impl Peers {
+    /// Creates the record of the replica `own`, which belongs to the cluster with the id `cluster`. It knows no peer
+    /// yet.
     pub fn new(own: RaftId, cluster: String, config: &ClusterConfig, clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             own,
@@ -107,11 +110,13 @@ impl Peers {
         })
     }
 
+    /// Returns the record of the peer `id`, and creates an empty one on first use.
     pub(crate) fn get(&self, id: RaftId) -> Arc<Peer> {
         Arc::clone(self.peers.lock().entry(id).or_default())
     }
 
-    /// Why the last attempt to connect to this peer failed, with its address.
+    /// Why the last attempt to connect to the peer `id` failed, as a sentence that includes the peer's address. `None`
+    /// if that attempt succeeded, or none has ended yet.
     pub fn failure(&self, id: RaftId) -> Option<String> {
         match &*self.get(id).dialed(LinkKind::Control).borrow() {
             Some(Err(failure)) => Some(failure.text.clone()),
@@ -119,7 +124,7 @@ impl Peers {
         }
     }
 
-    /// Why this peer rejected the last snapshot.
+    /// Why the peer `id` rejected the last snapshot from this replica; `None` if it did not reject one.
     pub fn refusal(&self, id: RaftId) -> Option<String> {
         self.refusals.get(&id)
     }
@@ -127,11 +132,13 @@ impl Peers {
     /// The length of lease that an append of `term` asks the follower to back, counted from when the append is sent.
     pub(crate) fn lease(&self, term: u64) -> Duration {
         match *self.short_lease.lock() {
+            // The leader has chosen a shorter lease for this very term.
             Some((known, lease)) if known == term => lease,
             _ => self.leases.ttl(),
         }
     }
 
+    /// Judges whether `leader` is alive, from when this follower last heard it and from the state of their links.
     pub fn liveness(&self, leader: RaftId) -> Liveness {
         let peer = self.get(leader);
         let is_refused = matches!(
@@ -140,6 +147,7 @@ impl Peers {
         );
         let state = peer.state();
         let Some(heard_at) = state.last_sign_of_life() else { return Liveness::Unknown };
+        // The leader's port refuses connections, and all links that the leader had opened to this replica are closed.
         if is_refused && !state.accepted.iter().flatten().any(LinkSender::is_open) {
             Liveness::Exited
         } else if heard_at.elapsed() >= self.leader_silence_max {
@@ -149,7 +157,8 @@ impl Peers {
         }
     }
 
-    /// Records that an election is making progress.
+    /// Records that an election is making progress, and wakes the failure detector. The detector then holds back Raft's
+    /// election timer, so that no new election interrupts this one.
     pub(super) fn note_voting(&self) {
         *self.progress_at.lock() = Some(Instant::now());
         self.changed.notify_waiters();
@@ -199,6 +208,7 @@ pub(crate) struct Acknowledged {
     pub(crate) earlier_leases: Duration,
 }
 
+/// What this replica has learned about one peer from the messages between them.
 #[derive(Debug, Default)]
 pub(crate) struct PeerState {
     /// The peer's last status, and when it arrived. It is kept after the link has closed.
@@ -209,6 +219,7 @@ pub(crate) struct PeerState {
     pub(super) heard_at: Option<Instant>,
 
     // The rest is what a leader knows about a follower, beyond what Raft knows.
+    /// The newest append or heartbeat that the follower has accepted; `None` before the first one.
     acknowledged: Option<Acknowledged>,
     /// The later vote that the follower named when it last rejected an append.
     pub(super) higher_vote: Option<Vote>,
@@ -222,9 +233,11 @@ pub(crate) struct PeerState {
 }
 
 impl PeerState {
-    /// When the peer last acted as a leader towards this replica, with an append or with a part of one.
+    /// When this replica last received an append from the peer, or a part of one. Before the first append, it is when
+    /// the peer first connected. `None` if the peer has never connected.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
-        // On a narrow link, one append can take minutes, and it crowds out the heartbeats.
+        // On a narrow link, one append can take minutes, and it crowds out the heartbeats. So the arrival of a part of
+        // a message counts too.
         let receiving_at = self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
         self.heard_at.max(receiving_at)
     }
@@ -239,6 +252,7 @@ impl PeerState {
         self.acknowledged.filter(|ack| ack.term == term)
     }
 
+    /// Records that the follower has accepted a message, unless it has already accepted one that was sent later.
     pub(super) fn acknowledge(&mut self, ack: Acknowledged) {
         // Appends and heartbeats use different links, so their replies can overtake each other.
         if self.acknowledged.is_none_or(|known| (known.term, known.sent) < (ack.term, ack.sent)) {
@@ -252,12 +266,14 @@ impl Peer {
         self.state.lock()
     }
 
+    /// The channel that holds the result of the last attempt to dial the link of this `kind` to the peer.
     pub(super) fn dialed(&self, kind: LinkKind) -> &watch::Sender<Dialed> {
         &self.dialed[kind as usize]
     }
 
     /// The link that this replica has dialed, if it is open.
     pub(crate) fn link(&self, kind: LinkKind) -> Option<LinkSender<ToPeer>> {
+        // There is no link if no dial has ended yet, if the last dial failed, or if its link has closed since.
         self.dialed(kind).borrow().as_ref()?.as_ref().ok().filter(|link| link.is_open()).cloned()
     }
 
@@ -268,11 +284,13 @@ impl Peer {
         self.state().status.as_ref().map(|(status, _)| status.clone())
     }
 
+    /// The measured round trip time to the peer; `None` if the control link is closed or has no measurement yet.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.link(LinkKind::Control)?.round_trip()
     }
 
-    /// Extends `work`, the time that the peer itself may need, by the time for the network and for the peer's disk.
+    /// Returns a timeout for a request to this peer: the time `work` that the request itself may need, plus several
+    /// round trips to the peer and several syncs of its disk.
     pub(crate) fn timeout(&self, work: Duration) -> Duration {
         let sync_time = self.status().map_or(Duration::ZERO, |status| status.sync_time);
         work + self.round_trip().unwrap_or_default() * ROUND_TRIPS_PER_TIMEOUT + sync_time * SYNCS_PER_TIMEOUT

@@ -36,13 +36,14 @@ impl Promises {
     /// Raft sees the append, so that no acknowledgement is ever unrecorded.
     pub fn give(&mut self, term: u64, lease: Duration, now: MonotonicTime) {
         self.enter(term);
+        // A late append from an earlier leader extends the promises to earlier leaders. No promise is ever shortened.
         let end = if term == self.term { &mut self.current_end } else { &mut self.earlier_end };
         *end = now.plus(self.config.granted(lease)).max(*end);
     }
 
-    /// Like [`Self::give`], for a leader that counts itself as part of its quorum. Returns false if this replica has
-    /// seen a later term. It must not grant the lease then, because it may already have told its successor when its
-    /// leases end.
+    /// Like [`Self::give`], for a leader that counts itself as part of its quorum. Returns false, and promises nothing,
+    /// if this replica has seen a term later than `term`. The caller must not grant the lease then, because this
+    /// replica may already have told the next leader when the old leases end.
     #[must_use]
     pub fn give_own(&mut self, term: u64, lease: Duration, now: MonotonicTime) -> bool {
         let is_newest = term >= self.term;
@@ -59,6 +60,8 @@ impl Promises {
         self.earlier_end.since(now)
     }
 
+    /// Advances to `term` if it is higher than any term seen so far. The promises to the leader of the previous term
+    /// then count among the promises to earlier leaders.
     fn enter(&mut self, term: u64) {
         if term > self.term {
             self.earlier_end = self.earlier_end.max(self.current_end);
@@ -67,8 +70,8 @@ impl Promises {
         }
     }
 
-    /// Removes what has no effect after `now`. Then equivalent states are equal, and the model checker visits them
-    /// once.
+    /// Resets each end time that has passed at `now` to zero, which changes no later result. The model checker needs
+    /// this, so that states with the same future compare equal and are visited only once.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         for end in [&mut self.current_end, &mut self.earlier_end] {
             if *end <= now {

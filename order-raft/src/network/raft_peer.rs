@@ -15,7 +15,8 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// The calls that a replica accepts from its peers. The peer receives the text of an error. Tests use a fake.
+/// The calls that a replica accepts from its peers. If a call fails, the calling peer receives the text of the error.
+/// openraft's `Raft` implements this trait, and tests use a fake.
 pub trait RaftPeer: Clone + Send + Sync + 'static {
     /// Handles log entries or a heartbeat. Calls start in the order in which the leader sent them.
     fn append(
@@ -23,13 +24,16 @@ pub trait RaftPeer: Clone + Send + Sync + 'static {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>>> + Send;
 
+    /// Handles a candidate's request for this replica's vote.
     fn vote(&self, request: VoteRequest<TypeConfig>) -> impl Future<Output = Result<VoteResponse<TypeConfig>>> + Send;
 
+    /// Tells a candidate whether this replica would vote for it, without changing the term or the vote.
     fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> impl Future<Output = Result<VoteResponse<TypeConfig>>> + Send;
 
+    /// Handles a leader's announcement of its successor. If this replica is the successor, it starts an election.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,

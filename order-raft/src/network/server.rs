@@ -52,9 +52,9 @@ use crate::{
     state_machine::condition::Condition,
 };
 
-/// The most links that a replica accepts at a time. Each peer needs two.
+/// The maximum number of links that a replica accepts at a time. Each peer needs two.
 const LINKS_MAX: usize = 64;
-/// Most concurrent calls per link.
+/// The maximum number of calls from one link that are executed at the same time. Further calls wait unread.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
 /// How often a replica sends its status over a control link. The link sends its pings just as often.
 const STATUS_EVERY: Duration = Duration::from_millis(200);
@@ -76,6 +76,7 @@ pub struct PeerServerConfig<P> {
 
 /// The state that all accepted links share.
 struct Server<P> {
+    /// The Raft of this replica, which executes the calls.
     peer: P,
     peers: Arc<Peers>,
     condition: Arc<Condition>,
@@ -85,12 +86,15 @@ struct Server<P> {
     on_event: OnEvent,
     /// Why this replica rejects the snapshots of a peer.
     refusals: Problems<RaftId>,
+    /// This replica's recent answers to candidates, so that a repeated answer is recorded as an event only once.
     answers: Mutex<RecentAnswers>,
+    /// The tasks that serve the accepted links, one for each link.
     links: TaskTracker,
     shutdown: CancellationToken,
 }
 
-/// Serves the other replicas until `shutdown`.
+/// Accepts links from the other replicas on `listener`, and executes their calls, until `shutdown`. First deletes any
+/// incomplete snapshots that an earlier process has left behind.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
     let PeerServerConfig { peer, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
     let incoming = IncomingRoot::new(incoming);
@@ -118,13 +122,18 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
     links.wait().await;
 }
 
+/// Deletes the incomplete snapshots that an earlier process has left in the folder `incoming`. A failure is only
+/// logged.
 async fn clear(incoming: IncomingRoot) {
     let cleared = tokio::task::spawn_blocking(move || incoming.clear()).await.map_err(io::Error::other);
+    // The outer error is a failure of the blocking task, and the inner one is a failure of the deletion.
     if let Err(error) = cleared.and_then(|cleared| cleared) {
         tracing::error!(%error, "cannot clear the folder for received snapshots");
     }
 }
 
+/// Handles the HTTP request with which another replica opens a link. Checks who is calling and which replica it wants
+/// to reach, records the link, and spawns a task that serves the link until it closes.
 async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Request) -> Result<Response, ApiFailure> {
     let Peers { own, cluster, .. } = &*server.peers;
     let hello = Hello::<PeerHello>::of(&request, Identity::Replica(own.replica), cluster)?;
@@ -152,17 +161,19 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
     Ok(response)
 }
 
+/// Sends the `result` of a call back over `link` to its `caller`. An error is sent as its text.
 fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: PeerReply<T>, result: Result<T>) {
     link.reply(caller, &result.map_err(|error| error.to_string()));
 }
 
 impl<P: RaftPeer> Server<P> {
-    /// Serves one link until it closes. Calls start in the order in which they arrive, and run concurrently. The steps
-    /// of a snapshot run one at a time.
+    /// Executes the calls that the replica `from` sends over `link`, until the link closes. Calls start in the order in
+    /// which they arrive, and run concurrently, but the steps of a snapshot run one at a time. Over a control link,
+    /// this replica also sends its own status: periodically, and at once when it loses or regains its leader.
     async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, kind: LinkKind) {
         let sender = link.sender();
         let mut calls = FuturesOrdered::new();
-        // Dropping it deletes its files.
+        // The snapshot that is being received over this link, if any. Dropping the snapshot deletes its files.
         let mut snapshot = None;
         let mut ticks = ticks(STATUS_EVERY);
         let mut lost_leader = self.peers.lost_leader.subscribe();
@@ -170,8 +181,9 @@ impl<P: RaftPeer> Server<P> {
         loop {
             tokio::select! {
                 biased;
-                // What a peer has sent before it gave up is of no use any more.
+                // Once the link has closed, nobody waits for replies, so unread and unfinished calls are dropped.
                 () = &mut closed => break,
+                // Polling `calls` runs them. Each call sends its own reply.
                 Some(()) = calls.next() => {}
                 _ = ticks.tick(), if kind == LinkKind::Control => sender.offer(&self.status()),
                 _ = lost_leader.changed(), if kind == LinkKind::Control => sender.offer(&self.status()),
@@ -183,9 +195,11 @@ impl<P: RaftPeer> Server<P> {
                 },
             }
         }
+        // Wake the failure detector, because the closed link may mean that the leader has exited.
         self.peers.changed.notify_waiters();
     }
 
+    /// Collects the current status of this replica, which it sends to its peers.
     fn status(&self) -> PeerStatus {
         PeerStatus {
             time: Timestamp::of(SystemTime::now()),
@@ -199,9 +213,12 @@ impl<P: RaftPeer> Server<P> {
         }
     }
 
+    /// Executes one message from the replica `from`, and sends the reply over `link` if the message expects one. The
+    /// message must not be a step of a snapshot transfer.
     async fn execute(&self, message: ToPeer, link: &LinkSender<PeerStatus>, from: RaftId) {
         match message {
             ToPeer::Append { request, lease, caller } => reply(link, caller, self.append(request, lease, from).await),
+            // The Boolean argument of `vote` is `is_pre_vote`. `Plain` puts a response into our wire format.
             ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, false).await.map(Plain)),
             // A pre-vote changes no term, so a replica that was cut off cannot depose a working leader when it returns
             // (Raft dissertation, section 9.6).
@@ -218,12 +235,15 @@ impl<P: RaftPeer> Server<P> {
         }
     }
 
+    /// Lets Raft answer a candidate's request for a vote, and records the answer as an event unless it repeats a recent
+    /// one. If `is_pre_vote`, the candidate only asks whether it would get the vote, and Raft stores nothing.
     async fn vote(&self, request: VoteRequest<TypeConfig>, is_pre_vote: bool) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
         let response = if is_pre_vote {
             self.peer.pre_vote(asked).await?
         } else {
-            // Also before the vote is synced, because Raft's timer may expire meanwhile.
+            // `note_voting` holds back this replica's election timer. It is called before and after Raft syncs the vote
+            // to disk, because on a slow disk the timer could otherwise start a rival election during the sync.
             self.peers.note_voting();
             self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
         };
@@ -234,6 +254,9 @@ impl<P: RaftPeer> Server<P> {
         Ok(response)
     }
 
+    /// Handles log entries or a heartbeat from the leader `from`. Records that the leader is alive, promises to back
+    /// its leases for the time `lease`, and passes the request to Raft. Returns Raft's response, and for how much
+    /// longer the leases of earlier leaders may last.
     async fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -250,14 +273,16 @@ impl<P: RaftPeer> Server<P> {
         if let Some(committed) = request.leader_commit {
             self.condition.heard_commit(committed.index);
         }
-        // A failed write would end the process. It still votes and hears heartbeats, and catches up when it has room.
-        // The exception is the first entry of a leader, without which that cannot even answer reads.
+        // Reject new entries while the disk is full, because a failed write would end the process. This replica still
+        // votes and hears heartbeats, and catches up when it has room. The exception is the blank entry that begins a
+        // term, because a new leader cannot even answer reads until that entry is committed.
         let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
         if !request.entries.is_empty() && !begins_term && *self.condition.room.lock() == Room::Exhausted {
             return Err(anyhow!("its disk is full"));
         }
         let response = self.peer.append(request).await?;
-        // Only now does Raft reject earlier leaders.
+        // Raft has now seen `term`, and rejects earlier leaders. Before the append, those leaders could still have
+        // obtained new promises, so the remaining time must be read afterwards.
         let earlier_leases = promises.lock().remaining_before(term, clock.now());
         Ok(Appended { response, earlier_leases })
     }
@@ -305,7 +330,8 @@ impl<P: RaftPeer> Server<P> {
                 reply(link, caller, installed.map(Plain).inspect_err(|error| self.log_refusal(from, error)));
                 return None;
             }
-            // The rest of a transfer that has failed. Its sender has got the reason, and closes the link.
+            // This step belongs to a transfer that has already failed, so it is ignored. The sender has received the
+            // reason, and closes the link.
             _ => return None,
         };
         match continued {
@@ -321,14 +347,17 @@ impl<P: RaftPeer> Server<P> {
         }
     }
 
+    /// Completes the transfer of a snapshot from the leader `from`: syncs and verifies the files, and hands them to
+    /// Raft. Records an event if the snapshot has advanced this replica's state.
     async fn install(&self, snapshot: IncomingSnapshot, from: RaftId) -> Result<SnapshotResponse<TypeConfig>> {
         let received = self.run_blocking(move || snapshot.finish()).await?;
         let (term, event) = received.event();
         let covers = received.last_log_id();
-        // Only here does Raft see the snapshot. It ignores one from a deposed leader, or one that is not ahead of what
-        // this replica has committed.
+        // Raft ignores a snapshot from a deposed leader, and one that is not ahead of what this replica has committed.
+        // Note the last applied entry now, so that the check below records no event for such a snapshot.
         let applied = self.condition.state.summary().position.last_applied;
         let response = received.install(self.peer.clone()).await?;
+        // The transfer has succeeded, so forget why earlier snapshots from this leader were rejected.
         self.refusals.end(&from);
         if response.vote.leader_id.term == term && applied < covers {
             (self.on_event)(term, event);

@@ -26,6 +26,7 @@ const PREFIX: &str = "incoming-";
 #[derive(Debug, Clone)]
 pub struct IncomingRoot {
     path: PathBuf,
+    /// The number in the name of the next temporary folder.
     next: Arc<AtomicU64>,
 }
 
@@ -50,6 +51,7 @@ impl IncomingRoot {
         Ok(())
     }
 
+    /// Creates an empty folder with a new name, for the files of one incoming snapshot.
     fn new_folder(&self) -> io::Result<IncomingFolder> {
         let path = self.path.join(format!("{PREFIX}{}", self.next.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&self.path)?;
@@ -100,7 +102,8 @@ impl IncomingSnapshot {
         Ok(incoming)
     }
 
-    /// Creates the next file with content, and the empty files before it.
+    /// Creates the next file of the snapshot that has content, and keeps it in `self.open` for the coming chunks. Empty
+    /// files get no chunks, so those before it are created on the way. `self.open` is `None` if no file is left.
     fn open_next(&mut self) -> io::Result<()> {
         self.open = None;
         while let Some(file) = self.offer.files.get(self.position) {
@@ -118,6 +121,8 @@ impl IncomingSnapshot {
         &self.folder.path
     }
 
+    /// Appends the next received bytes to the current file of the snapshot, and moves on to the next file when this one
+    /// is complete. Fails if the chunk is empty, too large, or goes beyond the size that the sender has announced.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
         let Some((file, bytes_left)) = &mut self.open else {
             return Err(mismatch("received more bytes than the manifest lists"));
@@ -186,6 +191,7 @@ impl ReceivedSnapshot {
     }
 }
 
+/// The error for a transfer that differs from the announced list of files. `what` describes the difference.
 fn mismatch(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot does not match its manifest: {what}"))
 }

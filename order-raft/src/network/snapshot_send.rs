@@ -22,7 +22,7 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// Largest chunk that a receiver accepts.
+/// The maximum size of a chunk that a receiver accepts.
 pub(super) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_IN_FLIGHT_MAX: usize = 64;
@@ -33,6 +33,7 @@ struct Transfer<'a>(Option<&'a LinkSender<ToPeer>>);
 
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
+        // The guard still holds the link only if the transfer has failed or was cancelled.
         if let Some(link) = self.0 {
             link.close();
         }
@@ -70,6 +71,7 @@ pub(super) async fn send(
         accepted.await?;
     }
     let Plain(response) = call(link, ToPeer::SnapshotEnd).await?;
+    // The transfer has succeeded. Take the link out of the guard, so that dropping the guard leaves the link open.
     transfer.0 = None;
     Ok(response)
 }
@@ -78,7 +80,9 @@ pub(super) async fn send(
 struct Chunks(VecDeque<(File, u64)>);
 
 impl Chunks {
+    /// Reads the next chunk of the snapshot; `None` when all files have been read. A chunk never spans two files.
     async fn next(&mut self) -> Result<Option<Bytes>, PeerError> {
+        // `self.0` is the queue of open files. A file returns to its front after each read, until no bytes are left.
         while let Some((file, bytes_left)) = self.0.pop_front() {
             if bytes_left > 0 {
                 let (file, chunk) = run_blocking(move || read_chunk(file, bytes_left)).await?;
@@ -90,6 +94,8 @@ impl Chunks {
     }
 }
 
+/// Reads the next `CHUNK_BYTES` of `file`, or only `bytes_left` if that is less. Returns the file along with the chunk,
+/// because the caller has moved the file to a blocking thread and needs it back.
 fn read_chunk(mut file: File, bytes_left: u64) -> io::Result<(File, Bytes)> {
     let size = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(CHUNK_BYTES);
     let mut chunk = vec![0; size];
@@ -97,12 +103,13 @@ fn read_chunk(mut file: File, bytes_left: u64) -> io::Result<(File, Bytes)> {
     Ok((file, chunk.into()))
 }
 
-/// Runs file operations on a blocking thread. After an error, Raft pauses and then asks
-/// the state machine for the newest snapshot.
+/// Runs `work`, which reads the files of a snapshot, on a blocking thread. A failure is logged and returned. Raft then
+/// pauses, and tries again with the newest snapshot.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, PeerError> {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
+    // The outer error is a failure of the blocking task, and the inner one is a failure of `work`.
     result.and_then(|result| result).map_err(|error| {
         tracing::error!(%error, "cannot read the snapshot to send");
         PeerError::Failed(format!("cannot read the snapshot: {error}"))

@@ -31,13 +31,15 @@ struct Answer {
     refusal: Option<Discriminant<Refusal>>,
 }
 
-/// When each recent answer was last given. A replica that reaches only some of the others asks for the same pre-vote
-/// for as long as that lasts, and its refusals must not push all other events out of the list.
+/// When this replica last gave each of its recent answers to candidates. A candidate that reaches only some replicas
+/// asks for the same pre-vote again and again. If each answer became an event, these would push all other events out of
+/// the event log.
 #[derive(Debug, Default)]
 pub(super) struct RecentAnswers(HashMap<Answer, Instant>);
 
 impl RecentAnswers {
-    /// Returns the event for an answer, unless it repeats a recent one.
+    /// Records this replica's `response` to a candidate's `request`, and returns the event that describes it. Returns
+    /// `None` if the same answer was given within `REPETITION_WITHIN`.
     pub(super) fn note(
         &mut self,
         request: &VoteRequest<TypeConfig>,
@@ -48,6 +50,7 @@ impl RecentAnswers {
         let candidate = request.vote.leader_id.voted_for.replica;
         let term = request.vote.leader_id.term;
         let refusal = refusal(request, response);
+        // `self.0` maps each answer to when it was last given. Forget the old ones, so that only recent ones match.
         self.0.retain(|_, given_at| now - *given_at < REPETITION_WITHIN);
         let answer = Answer { candidate, term, is_pre_vote, refusal: refusal.as_ref().map(discriminant) };
         if self.0.insert(answer, now).is_some() {
@@ -60,8 +63,8 @@ impl RecentAnswers {
     }
 }
 
-/// Why this replica refused a vote; `None` if it granted the vote. If several reasons hold, returns the one that lasts
-/// longest.
+/// Works out why this replica refused a candidate's `request`, because Raft's `response` names no reason. Returns
+/// `None` if the vote was granted. If several reasons hold, returns the one that lasts longest.
 fn refusal(request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) -> Option<Refusal> {
     let asked = request.vote.leader_id;
     let own = response.vote.leader_id;

@@ -31,8 +31,9 @@ pub(super) async fn watch(node: &Node) {
     loop {
         ticks.tick().await;
         let state = Arc::clone(&node.state);
+        // `disk` moves to the blocking thread, and comes back as `same` for the next round.
         let checked = spawn_blocking(move || (disk.check(state.file_bytes().unwrap_or(0)), disk)).await;
-        // It fails only while the runtime shuts down.
+        // The blocking task fails only while the runtime shuts down. Then wait until this future is dropped.
         let Ok((room, same)) = checked else { return std::future::pending().await };
         disk = same;
         *node.condition.room.lock() = room;
@@ -45,7 +46,8 @@ pub(super) async fn watch(node: &Node) {
             ),
             (Topic::Holds, node.state.open_holds(), HOLDS_MAX, "holds are open; see: bazaar basket holds"),
         ] {
-            // Below the seven eighths at which a single client has its share of the holds.
+            // Warn at four fifths of the limit. That is before a single client is refused new holds, which happens at
+            // seven eighths. `None` clears the warning.
             warnings::set(topic, "", (used >= max / 5 * 4).then(|| format!("{used} of at most {max} {what}")));
         }
     }
@@ -72,7 +74,7 @@ impl Node {
         if own == Room::Exhausted {
             return true;
         }
-        // `None` for a voter that has not reported recently.
+        // Whether a voter's disk has more room than `low`; `None` if the voter has not reported recently.
         let has_room = |id: RaftId| {
             if id == self.raft_id {
                 return Some(own < low);
@@ -84,7 +86,7 @@ impl Node {
         };
         let members = self.membership();
         let voters = || members.membership().get_joint_config().iter().flatten().copied();
-        // A quorum that is missing without a full disk is an outage, and has another error.
+        // If no voter reports a full disk, a missing quorum is an ordinary outage, which is reported elsewhere.
         if !voters().any(|id| has_room(id) == Some(false)) {
             return false;
         }
@@ -97,11 +99,13 @@ impl Node {
     pub(super) async fn submit_without_space(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let retry = || ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
         let state = Arc::clone(&self.state);
+        // `known` has an element for each operation: its decision, or `None` if it ends a hold and needs the log.
         let read = spawn_blocking(move || state.decide_without_log(&operations).map(|known| (known, operations))).await;
         let Ok(Ok(((known, log_index), operations))) = read else {
             return Err(retry().with_outcome(CommitStatus::NotApplied));
         };
-        // A stored outcome is final, so it needs no quorum. But caches must not show the stock from before it.
+        // A stored outcome is final, so it needs no quorum. But the response must wait until no cache can show a
+        // quantity from before that outcome.
         self.gate.pass(log_index).await.map_err(|_| retry().with_outcome(CommitStatus::NotApplied))?;
         let ends = operations.into_iter().zip(&known).filter(|(_, known)| known.is_none());
         let ends: Vec<Operation> = ends.map(|(operation, _)| operation).collect();
@@ -110,6 +114,7 @@ impl Node {
         } else {
             self.propose(ends).await?
         };
+        // Merge the decisions from the log into the gaps of `known`. A gap that remains could not be logged.
         let mut decided = logged.decisions.into_iter();
         let decisions = known.into_iter().map(|known| known.or_else(|| decided.next()).unwrap_or(Decision::NoSpace));
         Ok(Submitted { log_index: logged.log_index, decisions: decisions.collect() })

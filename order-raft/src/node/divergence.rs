@@ -49,11 +49,12 @@ pub(super) async fn watch(node: &Node) {
 async fn compare_with_voters(node: &Node) {
     let voters: BTreeSet<RaftId> = node.membership().voter_ids().collect();
     node.comparisons.lock().retain(|id, _| voters.contains(id));
-    // An earlier incarnation of this replica has this replica's address.
+    // Skip every incarnation of this replica: an earlier one has the same address, so there is nobody else to ask.
     for &id in voters.iter().filter(|id| id.replica != node.id()) {
         node.comparisons.lock().entry(id).or_default().known_since.get_or_insert_with(Instant::now);
         let Some(summary) = node.peers.get(id).status().map(|status| status.summary) else { continue };
-        // No leader sends entries to a replaced incarnation, so Raft would never tell it that it was removed.
+        // No leader sends entries to a replaced incarnation, so Raft would never tell this replica that it was removed.
+        // It finds that out from the peer's membership instead, and stops for a repair.
         if is_replaced(
             node.raft_id,
             &node.state.summary().position.membership,
@@ -62,7 +63,7 @@ async fn compare_with_voters(node: &Node) {
         ) {
             node.log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
         }
-        // The store has recorded a failed read.
+        // An error can be ignored here, because the store records its own failed reads.
         let _ = compare(node, id, summary).await;
     }
     // If two replicas differ, either may be wrong. A replica stops only if it contradicts a majority.
@@ -81,9 +82,11 @@ async fn compare_with_voters(node: &Node) {
 
 /// Compares this replica's state with a summary from the voter `id`, and records the result.
 async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> {
-    // Under load, the leader's newest summary is always ahead of a follower. So keep one until it can be compared.
+    // Under load, the leader's newest summary is always ahead of a follower, and could never be compared. So a summary
+    // that was kept from an earlier round is used in place of `newest`.
     let other = node.comparisons.lock().entry(id).or_default().uncompared.take().unwrap_or(newest);
     let own = node.state.summary();
+    // `Some` says whether the two states contradict each other. `None` means that they cannot be compared yet.
     let differs = if own == other {
         Some(false)
     } else {
@@ -109,7 +112,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
 /// `id` has applied, and `committed` is that of a peer. Both must be committed, because a new leader can undo other
 /// memberships.
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership, ports: &ConfiguredPorts) -> bool {
-    // A new learner replays memberships from before it was added.
+    // A new learner replays memberships from before it was added. Being absent from those does not mean replaced.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
     // The addresses must be the same, apart from ports that the configuration has changed. A replica that was removed,
     // or replaced on another machine, must not take its place back by itself.

@@ -30,6 +30,7 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Handover(Mutex<Option<ReplicaId>>);
 
 impl Handover {
+    /// The replica to which the leadership is being transferred; `None` if no transfer is in progress.
     pub(super) fn successor(&self) -> Option<ReplicaId> {
         *self.0.lock()
     }
@@ -50,6 +51,7 @@ struct HandoverGuard<'a>(&'a Handover);
 
 impl Drop for HandoverGuard<'_> {
     fn drop(&mut self) {
+        // Clear the successor in the `Handover` that this guard refers to, so that the leader accepts requests again.
         *self.0.0.lock() = None;
     }
 }
@@ -65,8 +67,9 @@ impl Node {
         if !report.state.is_leader() {
             return Ok(());
         }
-        // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. A damaged one would hand
-        // the leadership straight back. Of the others, take the smallest lag, and then the highest id.
+        // Choose among the voters that have answered recently, because in an idle cluster even a dead follower has the
+        // whole log. Prefer one that is fit to lead, because a damaged one would hand the leadership straight back.
+        // Then prefer the smallest lag, and then the highest id.
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let best = followers
             .filter(|id| self.answered_recently(&report, *id))
@@ -94,7 +97,8 @@ impl Node {
         if !is_voter || !self.hears_leader() {
             return;
         }
-        // If this replica takes over, a preference for the highest id must not give the leadership straight back.
+        // Mark the present leader as unreachable for frontends. Otherwise, after taking over, this replica might give
+        // the leadership straight back because the configuration prefers the highest id.
         self.frontends.note_unreachable(leader, Instant::now());
         if let Some(link) = self.peers.get(leader).link(LinkKind::Control) {
             link.offer(&ToPeer::OfferToLead);
@@ -123,7 +127,9 @@ impl Node {
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
-    /// Carries out a leadership transfer, in the steps of section 3.10 of the Raft dissertation.
+    /// Transfers the leadership to the voter `to`, in the steps of section 3.10 of the Raft dissertation: stop
+    /// accepting requests, let the voter catch up, and tell it to start an election. `why` is the reason for the event
+    /// log.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
         let report = self.raft_metrics();
@@ -141,7 +147,7 @@ impl Node {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
         self.events.note(report.current_term, EventDetails::Transferring { to: to.replica, reason: why.into() });
-        // A voter that lacks entries would reject the transfer.
+        // Wait until the successor has the whole log, because it would otherwise reject the transfer.
         let caught_up = |report: &RaftMetrics| !report.state.is_leader() || lag_entries(report, to) == Some(0);
         let has_caught_up = self.wait_until(self.peers.get(to).timeout(CATCH_UP_TIMEOUT), caught_up).await;
         if !has_caught_up {
@@ -160,7 +166,8 @@ impl Node {
         if took_over { Ok(()) } else { Err(failed("did not take over in time")) }
     }
 
-    /// Waits until `holds` is true of Raft's report; returns false after `limit`.
+    /// Waits until the condition `holds` is true of Raft's metrics, and then returns true. Returns false if `limit`
+    /// passes first, or if Raft stops.
     async fn wait_until(&self, limit: Duration, holds: impl Fn(&RaftMetrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let waiting = async {
@@ -174,7 +181,8 @@ impl Node {
         tokio::time::timeout(limit, waiting).await.unwrap_or(false)
     }
 
-    /// Whether a member answers a new heartbeat. The last answer is not enough: the member may have failed since.
+    /// Sends a new heartbeat, and returns whether `member` acknowledges it within `limit`, plus an allowance for the
+    /// member's network and disk. An earlier answer is not enough, because the member may have failed since.
     pub(crate) async fn answers_within(&self, limit: Duration, member: RaftId) -> bool {
         let asked = Instant::now();
         if member == self.raft_id {
@@ -189,7 +197,8 @@ impl Node {
         self.wait_acknowledged(peer.timeout(limit), answered).await
     }
 
-    /// Why a member does not answer the leader, with the member's address.
+    /// Explains to an operator why `member` does not answer the leader: the error of the last attempt to connect, or
+    /// else a general sentence. Both name the member's address.
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
         let address = || self.addresses(report, member).map(|member| member.peers.clone());
         self.peers.failure(member).unwrap_or_else(|| {
@@ -204,7 +213,8 @@ impl Node {
     }
 }
 
-/// How many log entries a member lacks, as far as the leader knows.
+/// How many of the leader's log entries `member` lacks. `None` if this replica does not know, because it does not lead
+/// or the member has not confirmed any entry yet. The lag of this replica itself is 0.
 pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
     if member == report.id {
         return Some(0);

@@ -54,6 +54,8 @@ impl Node {
         }
     }
 
+    /// The current warnings of this replica and of the frontends and the catalog that are connected to it, by the name
+    /// of the process. Processes without warnings are left out.
     fn warnings(&self) -> BTreeMap<String, Vec<String>> {
         let mut all = self.heard_warnings.lock().clone();
         all.insert(format!("replica {}", self.id()), bazaar_server::telemetry::warnings::all());
@@ -83,6 +85,7 @@ impl Node {
         let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
         let others = voters.iter().filter(|voter| **voter != self.raft_id);
         let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
+        // If the voters that can be reached, including this one, are a majority, they can still elect a leader.
         if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
             "this replica does not hear from a leader; an election may be in progress".into()
         } else {
@@ -121,6 +124,7 @@ impl Node {
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;
             let peer = self.peers.get(id);
+            // A voter that has never sent a status counts as silent since this process first knew of it.
             let heard_at = peer.state().status.as_ref().map(|(_, arrived)| *arrived).max(record.known_since);
             if record.differs {
                 add(replica, format!("replicas {own} and {replica} have different orders"));

@@ -19,9 +19,11 @@ pub(super) async fn extend_index(node: &Node, shutdown: &CancellationToken) {
     let mut applied = node.state.watch_applied();
     while !shutdown.is_cancelled() {
         let state = Arc::clone(&node.state);
-        // The database reports its own faults, which stop or repair the replica.
+        // `Ok(Ok(true))` means that the step succeeded and more is left to index. Errors are ignored here, because the
+        // database reports its own faults, which stop or repair the replica.
         let has_more = matches!(tokio::task::spawn_blocking(move || state.extend_index()).await, Ok(Ok(true)));
         if !has_more {
+            // Wait for a newly applied entry, and then for the next tick, so that several entries share one step.
             shutdown.run_until_cancelled(applied.changed()).await;
             shutdown.run_until_cancelled(ticks.tick()).await;
         }
