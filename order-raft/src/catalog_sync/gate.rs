@@ -32,6 +32,7 @@ pub struct Gate {
 }
 
 impl Gate {
+    /// Creates the gate of a replica that does not lead yet.
     pub fn new(config: LeaseConfig, state: Arc<ReplicatedState>, clock: Clock) -> Self {
         let release = Mutex::new(Release::new(config));
         Self { release, state, clock, term: watch::Sender::default(), changed: watch::Sender::default() }
@@ -50,6 +51,7 @@ impl Gate {
         }
         drop(release);
         self.term.send_replace(term);
+        // Wake the responses that wait at the gate, so that they notice the new term.
         self.changed.send_replace(());
     }
 
@@ -87,12 +89,14 @@ impl Gate {
     /// Grants the catalog a lease until `backed_until`. A quorum must have confirmed this leader for that time, in
     /// `term` (lease rule R1). Returns `None` if this replica no longer leads in `term`, or the time has passed.
     ///
-    /// The lease's floor, the log index that the catalog must reach before it uses the lease, is at least the applied
-    /// index. That is read under the lock, so the floor is never below an index that has been released.
+    /// The lease's floor is the log index that the catalog must reach before it uses the lease. It is the higher of the
+    /// commit index `committed` and the applied index. The applied index is read under the lock, so the floor is never
+    /// below an index that has been released.
     pub fn grant(&self, term: u64, backed_until: MonotonicTime, committed: u64) -> Option<LeaseGrant> {
         let mut release = self.lock();
         if release.term() != Some(term) {
-            // A quorum in one term says nothing about who leads in another.
+            // The quorum confirmed this replica for `term` only, so that confirmation cannot back a lease in another
+            // term.
             return None;
         }
         let floor = committed.max(self.state.applied_index());

@@ -17,7 +17,7 @@ use bazaar_server::{
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// The most new links that may wait for the publish task. The task uses only the newest.
+/// The maximum number of new links that may wait for the publish task. The task uses only the newest.
 const NEW_LINKS_MAX: usize = 4;
 
 /// A replica's end of the link over which it sends the catalog changed stocks and leases.
@@ -37,7 +37,8 @@ struct Known {
     link: Option<LinkSender<ReplicaToCatalog>>,
     /// The incarnation of the catalog that opened `link`.
     incarnation: u64,
-    /// The incarnation that got the newest lease, and when all leases have ended.
+    /// The incarnation of the catalog that got the newest lease, and the time by which all granted leases will have
+    /// ended.
     leased: (u64, MonotonicTime),
     /// A second catalog whose link was rejected: its incarnation, and until when it is assumed to be running.
     rival: Option<(u64, MonotonicTime)>,
@@ -83,8 +84,9 @@ impl CatalogHolder {
         let mut known = self.known.lock();
         let may_be_leased = known.budget.silent_for(self.clock.now()) < self.leases.granted(self.leases.ttl());
         if known.link.is_some() && known.incarnation != incarnation && may_be_leased {
-            // A second catalog would confirm changes that the first one does not show. A catalog that has only
-            // restarted loses nothing by waiting, because it answers no lookups for as long after a start (R6).
+            // Reject a second catalog, because it would confirm changes that the first one does not show. A catalog
+            // that has only restarted loses nothing by this wait: after a start, it must stay silent for the length of
+            // a lease anyway (lease rule R6).
             known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
             let text = "another catalog was connected less than a lease ago; if this lasts, stop one of them";
             return Err(ApiError::new(ErrorKind::Overloaded, text));
@@ -99,6 +101,7 @@ impl CatalogHolder {
             known.interrupted_until = MonotonicTime::ZERO;
         }
         known.incarnation = incarnation;
+        // If this catalog was rejected as a second one before, it is now the only one, and no longer a rival.
         known.rival.take_if(|(rival, _)| *rival == incarnation);
         Ok(())
     }
@@ -115,7 +118,8 @@ impl CatalogHolder {
         self.known.lock().rival.is_some_and(|(_, until)| self.clock.now() < until)
     }
 
-    /// Records the time from proposing an entry until it was applied.
+    /// Records that an entry `took` this long from its proposal until it was applied. The value enters a moving average
+    /// with a weight of one quarter.
     pub fn commit_took(&self, took: Duration) {
         let mut known = self.known.lock();
         known.commit_time = Some((known.commit_time.unwrap_or(took) * 3 + took) / 4);
@@ -132,6 +136,7 @@ impl CatalogHolder {
         let mut known = self.known.lock();
         let now = self.clock.now();
         known.budget.tick(now);
+        // The catalog has not asked for a lease for most of a TTL. Report that as a problem for the next two TTLs.
         if known.budget.silent_for(now) > self.leases.ttl() * 3 / 4 {
             known.interrupted_until = now.plus(self.leases.ttl() * 2);
         }
@@ -155,17 +160,20 @@ impl CatalogHolder {
     pub(super) fn granted(&self, duration: Duration) {
         let mut known = self.known.lock();
         let end = self.clock.now().plus(self.leases.granted(duration));
+        // `leased.1` is when the earlier leases end. One of those may outlast the new lease, so keep the later time.
         known.leased = (known.incarnation, known.leased.1.max(end));
     }
 
-    /// Records that the catalog has just acknowledged a change. The time since `due`, when it could have done so at the
-    /// earliest, counts as its delay. Too much delay suspends its leases.
+    /// Records that the catalog has just acknowledged a change. `due` is the earliest time at which it could have done
+    /// so, and the time since then counts as its delay. Too much delay suspends the catalog's leases.
     pub(super) fn acknowledged(&self, due: MonotonicTime) {
         let mut known = self.known.lock();
         let now = self.clock.now();
         let (incarnation, lease_end) = known.leased;
         let holder = known.holder(incarnation);
         let was_suspended = known.budget.is_suspended();
+        // The second duration is the part of the delay during which the catalog held a lease, so that trades had to
+        // wait.
         known.budget.charge(holder, now.since(due), now.min(lease_end).since(due), now);
         if known.budget.is_suspended() && !was_suspended {
             tracing::warn!(

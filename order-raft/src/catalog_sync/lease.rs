@@ -25,8 +25,8 @@ pub struct Release {
     config: LeaseConfig,
     /// The term in which this replica leads; `None` if it does not lead.
     term: Option<u64>,
-    /// Until this time, the catalog may still hold a lease from an earlier leader. A new leader must wait for that
-    /// (R4).
+    /// Until this time, the catalog may still hold a lease from an earlier leader. Before then, a new leader releases
+    /// only the entries that the catalog has confirmed (lease rule R4).
     predecessors_until: MonotonicTime,
     /// Leases that may be valid, oldest first.
     grants: Vec<Grant>,
@@ -87,9 +87,11 @@ impl Release {
     /// term (R1). `floor` is the log index that the catalog must expose before it uses the lease (R2). It must be
     /// applied here, and not below any released index.
     pub fn grant(&mut self, backed_until: MonotonicTime, floor: u64, now: MonotonicTime) -> Option<LeaseGrant> {
+        // Only a leader grants leases.
         self.term?;
-        // A successor may have been elected right after the quorum responded, and it waits for only one TTL (R4). A full
-        // TTL from now could outlast that wait. Ongaro's dissertation uses the same bound for reads (section 6.4.1).
+        // The lease ends at `backed_until`, and not a full TTL from now. A successor may have been elected right after
+        // the quorum responded, and it waits only one TTL for old leases to end (lease rule R4). A longer lease could
+        // outlast that wait. Ongaro's dissertation uses the same bound for reads (section 6.4.1).
         let duration = backed_until.since(now);
         assert!(duration <= self.config.ttl(), "a lease of {duration:?} would outlast the wait of the next leader");
         if duration.is_zero() {
@@ -103,8 +105,9 @@ impl Release {
 
     /// Records the catalog's report that it has exposed all entries up to `index`: no cache has older values (R8).
     pub fn exposed(&mut self, index: u64) {
-        // A catalog that lost writes in a crash reports less than before. The earlier report still holds, because that
-        // catalog is silent at first (R6), and must then catch up to the floor of a new lease (R2).
+        // Keep the highest report, although a catalog that lost writes in a crash reports less than before. That
+        // catalog cannot show its older stocks: after a restart it answers no lookups until its old leases have ended
+        // (lease rule R6), and it may use a new lease only after it has caught up to that lease's floor (R2).
         self.exposed = self.exposed.max(index);
     }
 
@@ -122,12 +125,13 @@ impl Release {
         // The catalog exposes an index only when no cache has older values. That holds no matter who leads.
         let confirmed = self.exposed.min(applied);
         if self.term.is_none() || self.waits_for_predecessors(now) {
-            // The catalog may hold a lease from another leader, whose floor this replica does not know (R4).
+            // The catalog may hold a lease from another leader, and this replica does not know which state that lease
+            // allows it to show. So only entries that the catalog has confirmed are released (lease rule R4).
             return confirmed;
         }
         match self.grants.iter().filter(|grant| grant.end > now).map(|grant| grant.floor).min() {
-            // The catalog cannot use any of its leases before it has exposed the lowest floor (R2). Until that lease
-            // expires, it may show that state, so newer entries need its confirmation.
+            // The catalog cannot use a lease before it has exposed the lease's floor (lease rule R2), so the entries up
+            // to the lowest floor are released. Newer entries need the catalog's confirmation.
             Some(floor) => confirmed.max(floor.min(applied)),
             // Without a lease, neither the catalog nor a cache serves lookups. So trades go on while the catalog is down.
             None => applied,

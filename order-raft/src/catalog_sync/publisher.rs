@@ -93,15 +93,16 @@ impl Publisher {
         let mut effects = Vec::new();
         match event {
             PublisherEvent::Leading(leading) => {
-                // Other leaders may have published since this one last did. A new leader asks while it commits its
-                // first entry, so the question does not prolong the failover.
+                // Other leaders may have published since this one last did, so forget the catalog's position. A new
+                // leader asks for the position while it commits its first entry, so this does not prolong the failover.
                 self.leading = leading;
                 self.copy = CatalogCopy::Unknown;
                 self.caught_up = false;
             }
             PublisherEvent::Connected(connected) => {
-                // The catalog may have applied the last call or not, or have restarted with an older copy. In an idle
-                // cluster no batch would reveal that, and it would never reach the floor of a lease (R2).
+                // Forget the catalog's position, so that it is asked for again. The catalog may have missed the last
+                // call, or have restarted with an older copy. In an idle cluster no batch would reveal that, and the
+                // catalog would never reach the log index that it needs before it may use a lease (lease rule R2).
                 self.connected = connected;
                 self.copy = CatalogCopy::Unknown;
                 self.caught_up = false;
@@ -110,8 +111,9 @@ impl Publisher {
             PublisherEvent::Applied(index) => self.applied = self.applied.max(index),
             PublisherEvent::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
             PublisherEvent::Confirmed(at) => {
-                // A quorum has confirmed this leader after the catalog's reply, so no later leader existed then. The
-                // catalog's index is still not applied here, so no leader of this log can have published it.
+                // A quorum has confirmed this leader after the catalog's reply, so no later leader existed then. If the
+                // catalog's index is still not applied here, no leader of this log can have published it. So the
+                // catalog's copy comes from another log, and must be discarded.
                 if matches!(self.copy, CatalogCopy::Ahead { index, since } if since < at && index > self.applied) {
                     self.copy = CatalogCopy::Foreign;
                 }
@@ -139,18 +141,20 @@ impl Publisher {
             // A copy that is not verified gets no lease, and releases no trade.
             self.caught_up = false;
             self.copy = match expected {
+                // At the same log index, the catalog has other stocks than this replica had.
                 Some(_) => CatalogCopy::Foreign,
                 None if reply.applied > self.applied => CatalogCopy::Ahead { index: reply.applied, since: now },
-                // It is too old to be verified. The inventory replaces all of it.
+                // The copy is too old to be verified, so the whole inventory must replace it.
                 None => CatalogCopy::NeedsInventory,
             };
             return None;
         }
-        // An inventory can take minutes, so what was current when it was sent says little.
+        // The catalog has caught up if it has exposed all that was applied when the call was sent. But sending an
+        // inventory can take minutes, so after one, the catalog must have exposed all that is applied now.
         let current = if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
         self.caught_up |= reply.exposed >= current;
-        // The position need not be the end of our batch, because a late call of another leader may have moved it on. The
-        // next batch starts where the catalog is (R9).
+        // Take the position from the reply, because a late call of another leader may have moved the catalog beyond the
+        // end of our batch. The catalog accepts only a batch that starts exactly at its position (lease rule R9).
         self.copy = if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
         Some(PublisherEffect::Exposed(reply.exposed))
     }
@@ -160,11 +164,12 @@ impl Publisher {
         self.in_flight.map(|call| call.sent_at)
     }
 
-    /// The time before which the catalog has acknowledged everything that was sent. Its lease must end at most one TTL
-    /// after that time, so that it cannot delay a trade for longer (lease rule R10).
+    /// The time before which the catalog has acknowledged everything that was sent: when the unanswered call was sent,
+    /// or `now` if there is none. The catalog's lease must end at most one TTL after that time, so that the catalog
+    /// cannot delay a trade for longer (lease rule R10).
     ///
-    /// Returns `None` while the catalog is catching up. It could not use a lease then, but trades would wait for its
-    /// end.
+    /// Returns `None` while the catalog is catching up, and it must get no lease then. It could not use the lease yet,
+    /// but trades would have to wait for the lease to end.
     pub fn acknowledged_until(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         if self.caught_up { Some(self.sent_at().unwrap_or(now)) } else { None }
     }
@@ -178,9 +183,10 @@ impl Publisher {
             CatalogCopy::Unknown => PublisherEffect::AskPosition,
             CatalogCopy::NeedsInventory => PublisherEffect::SendInventory,
             CatalogCopy::At(index) if index < self.applied => PublisherEffect::SendAfter { previous: index },
-            // The reply to this batch can be verified.
+            // This replica has now applied the index that the catalog was ahead at, so it can verify the next reply.
             CatalogCopy::Ahead { index, .. } if index <= self.applied => PublisherEffect::SendAfter { previous: index },
             CatalogCopy::Foreign => PublisherEffect::DiscardCopy,
+            // The catalog is up to date or still ahead, so there is nothing to send.
             CatalogCopy::At(_) | CatalogCopy::Ahead { .. } => return None,
         };
         self.in_flight = Some(Call { sent_at: now, applied: self.applied });

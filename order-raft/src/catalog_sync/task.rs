@@ -29,7 +29,8 @@ use crate::{
     state_machine::{ReplicatedState, index_of, recent::RecentRange},
 };
 
-/// Most changes that are merged into one call, approximately.
+/// The maximum number of stock changes that the leader sends to the catalog in one batch. The limit is approximate,
+/// because the changes of one log entry are never split between batches.
 const PUBLISH_CHANGES_MAX: usize = 16_384;
 
 /// The task that serves the catalog's link: it sends changed stocks and answers requests for a lease.
@@ -48,7 +49,9 @@ pub struct PublishTask {
 
 /// A batch with changes in flight, for logs and traces.
 struct SentBatch {
+    /// The batch has the changes after this log index.
     previous: u64,
+    /// The last log index that the batch covers.
     through: u64,
     sent_at: Instant,
     context: Option<RequestContext>,
@@ -59,16 +62,20 @@ struct SentBatch {
 struct Publishing {
     task: PublishTask,
     publisher: Publisher,
+    /// The link to the catalog; `None` while the catalog is not connected.
     link: Option<CatalogLink>,
+    /// The batch that waits for the catalog's reply; `None` if there is none, or it has no changes.
     sent: Option<SentBatch>,
     /// The term in which this replica leads; `None` if it does not lead.
     leads: Option<u64>,
-    /// Since when applied entries have been waiting for the catalog's next reply. A new link does not reset this.
+    /// Since when applied entries have been waiting for the catalog's next reply; `None` if no entry waits. A new link
+    /// does not reset this time.
     waiting_since: Option<MonotonicTime>,
 }
 
 impl PublishTask {
-    /// Runs until `shutdown`. Each link that arrives on `links` replaces the previous one.
+    /// Sends changed stocks to the catalog while this replica leads, and answers the catalog's requests for a lease,
+    /// until `shutdown`. Each link that arrives on `links` replaces the previous one.
     pub async fn run(self, mut links: mpsc::Receiver<CatalogLink>, shutdown: CancellationToken) {
         let mut term = self.gate.watch_term();
         // This replica may lead already, so handle the current term first.
@@ -96,7 +103,8 @@ impl PublishTask {
                     Some((CatalogToReplica::Published { reply, waited_for_frontends }, _)) => {
                         publishing.replied(reply, waited_for_frontends);
                     }
-                    // The lease stays valid: the catalog may still be running and serving lookups.
+                    // The link has closed. The catalog's lease stays valid, because the catalog may still be running
+                    // and serving lookups.
                     None => publishing.set_link(None),
                 },
                 _ = ticks.tick() => publishing.tick(),
@@ -116,6 +124,7 @@ impl Publishing {
             self.step(PublisherEvent::Applied(self.task.state.applied_index()));
             self.step(PublisherEvent::Confirmed(self.task.clock.at(at)));
         }
+        // Entries wait to be published, but the catalog is not connected. Each such tick counts as a failure.
         if self.link.is_none() && self.waiting_since.is_some() {
             metrics::PUBLISH_FAILURES.counter().increment(1);
         }
@@ -163,11 +172,13 @@ impl Publishing {
             tracing::warn!("the catalog replied although nothing was published; closing its connection");
             return self.set_link(None);
         }
+        // `None` means that the batch has ended without an error.
         self.end_batch(None);
         if let Some(since) = self.waiting_since.take() {
             self.task.holder.acknowledged(since.plus(waited_for_frontends));
         }
-        // The catalog logs which stock differs.
+        // The catalog asks for the whole inventory if a change does not fit its copy. That is only counted here,
+        // because the catalog itself logs which stock differs.
         if reply.needs_inventory {
             metrics::DIVERGENCES.counter().increment(1);
         }
@@ -180,14 +191,18 @@ impl Publishing {
         let now = self.task.clock.now();
         for effect in self.publisher.step(event, now) {
             match effect {
+                // While a second catalog may be running, the report of this one does not cover all caches, so ignore
+                // it.
                 PublisherEffect::Exposed(_) if self.task.holder.has_rival() => {}
                 PublisherEffect::Exposed(index) => self.task.gate.exposed(index),
+                // The reply to an empty batch tells the catalog's position. No request waits for it, hence `&[]`.
                 PublisherEffect::AskPosition => self.send_batch(PublishBatch::empty(), &[]),
                 PublisherEffect::SendAfter { previous } => {
                     match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
                         Some(RecentRange { through, changes, contexts }) => {
                             self.send_batch(PublishBatch { previous, through, changes }, &contexts);
                         }
+                        // The changes are no longer in memory, so the publisher will send the whole inventory.
                         None => self.step(PublisherEvent::Missing),
                     }
                 }
@@ -199,11 +214,13 @@ impl Publishing {
                 }
             }
         }
+        // If the catalog has not confirmed all applied entries, start measuring how long they wait for it.
         if self.leads.is_some() && self.task.gate.catalog_exposed() < self.task.state.applied_index() {
             self.waiting_since.get_or_insert(now);
         }
     }
 
+    /// The link to the catalog. Panics if there is none, so call this only to carry out an effect of the publisher.
     fn link(&self) -> &CatalogLink {
         self.link.as_ref().expect("the publisher sends only while the catalog is connected")
     }
@@ -235,12 +252,13 @@ impl Publishing {
                 tracing::info!(index, stocks, "sending the inventory to the catalog");
                 link.send(&ReplicaToCatalog::Inventory(inventory), None);
             }
-            // A storage failure also stops the replica.
+            // The stocks cannot be read. Closing the link ends the call, and the storage failure stops the replica.
             Err(_) => link.close(),
         }));
     }
 
     /// Records the duration of the batch in flight, if there is one, and logs the batch if it was slow or has failed.
+    /// `error` says why the batch has failed, and is `None` if the catalog has replied.
     fn end_batch(&mut self, error: Option<&'static str>) {
         let Some(SentBatch { previous, through, sent_at, context, span }) = self.sent.take() else { return };
         let took = sent_at.elapsed();

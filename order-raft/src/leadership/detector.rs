@@ -64,6 +64,7 @@ enum ElectionAction {
 /// are the ranks of the other voters that have lost the same leader. `voters` counts all voters, including that leader.
 /// A wrong decision costs an election but never an entry, because Raft still checks each vote.
 fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
+    // `own.1` is the id of this replica.
     assert!(others.iter().all(|(_, id)| *id != own.1), "a replica counts itself twice");
     if others.len() + 1 < voters / 2 + 1 {
         // Even with this replica, only a minority has lost the leader. The leader may be serving the others, and an
@@ -74,8 +75,8 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
         // decides, because two candidates at once could split the vote.
         ElectionAction::Defer
     } else if others.len() + 2 < voters {
-        // Besides the leader, a voter is missing, which takes at least five voters. Its status may be on its way while it
-        // starts an election itself, and the two candidates would split the vote.
+        // Besides the leader, another voter has not reported the loss, which takes at least five voters. That voter may
+        // be starting an election itself, so wait briefly for its status. Two candidates would split the vote.
         ElectionAction::CampaignSoon
     } else {
         ElectionAction::Campaign
@@ -94,13 +95,14 @@ struct FollowedLeader {
 }
 
 impl FollowedLeader {
-    /// Returns the leader if this replica is a voter that follows one.
+    /// Reads from Raft's metrics which leader this replica follows. Returns `None` unless this replica is a voter that
+    /// follows an elected leader.
     fn followed(report: &RaftMetrics) -> Option<Self> {
         let membership = report.membership_config.membership();
         let voters: Vec<RaftId> = membership.voter_ids().collect();
         let id = report.current_leader?;
-        // Followers compare the vote to be sure that they mean the same leader in the same term, so it must name that
-        // leader.
+        // Followers compare their votes to be sure that they mean the same leader in the same term. So a leader counts
+        // only if it is another replica, and this replica's vote names it.
         if id == report.id || report.vote.leader_id.voted_for != id {
             return None;
         }
@@ -130,25 +132,31 @@ pub struct Detector {
 }
 
 impl Detector {
+    /// Creates the detector. In a new cluster, `first_election_at` is the time before which this replica starts no
+    /// election, so that another one can go first. It is `None` if there is no such wait.
     pub fn new(raft: OrderRaft, peers: Arc<Peers>, events: Arc<Events>, first_election_at: Option<Instant>) -> Self {
         Self { raft, peers, events, campaigned_against: None, waiting_since: None, first_election_at }
     }
 
-    /// Watches the leader until `shutdown`.
+    /// Watches the leader until `shutdown`. Each round checks whether this replica has lost its leader, tells the peers
+    /// if that has changed, and may start an election. It also switches Raft's own election timer on or off.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let peers = Arc::clone(&self.peers);
         let mut role = self.raft.server_metrics();
-        // A pause that goes unnoticed must be too short to look like a silent leader.
+        // A pause of this process that goes unnoticed must be too short to look like a silent leader. So both intervals
+        // are limited to a fraction of the silence after which a leader counts as lost.
         let check_every = CHECK_EVERY.min(peers.leader_silence_max / 3);
         let late = CHECK_LATE.min(peers.leader_silence_max / 4);
         let mut ticks = ticks(check_every);
+        // When this process last resumed after a pause, or else when the detector started.
         let mut resumed_at = Instant::now();
         let watching = async {
             loop {
                 // Subscribe before the check, or a change during it would be missed.
                 let changed = peers.changed.notified();
                 let began = Instant::now();
-                // Before anything that waits for Raft, which may be syncing a vote.
+                // Allow or forbid elections by Raft's timer first. `check_leader` may have to wait while Raft syncs a
+                // vote, and the timer could start an election meanwhile.
                 let may_time_out = self.may_time_out();
                 self.raft.runtime_config().elect(may_time_out);
                 let lost = self.check_leader().await;
@@ -156,11 +164,13 @@ impl Detector {
                     peers.lost_leader.send_replace(lost);
                 }
                 let heard_at = self.leader_heard_at();
-                // Raft's timer fires five times per heartbeat. On a follower it only starts elections, and none is due
-                // soon after a message from the leader. `reset_silence` moves `heard_at` too, but only a real message may
-                // stop the timer. If pauses keep this detector from acting, the timer must start the election.
+                // Stop Raft's timer while the leader was heard recently, to save work: the timer fires five times per
+                // heartbeat, and on a follower it only starts elections. After a pause, `reset_silence` moves
+                // `heard_at` without a real message, so only a time after `resumed_at` counts. Otherwise repeated
+                // pauses would keep both this detector and the timer from starting an election.
                 let is_timer_idle = heard_at.is_some_and(|at| at > resumed_at && at.elapsed() < peers.ack_age_max);
                 self.raft.runtime_config().tick(!is_timer_idle);
+                // Check again when the leader would count as silent, or very soon if it is lost already.
                 let deadline = match (lost, heard_at) {
                     (None, Some(at)) => at + peers.leader_silence_max,
                     (None, None) => began + peers.leader_silence_max,
@@ -172,8 +182,8 @@ impl Detector {
                     _ = ticks.tick() => {}
                     () = sleep_until(deadline.into()) => {}
                 }
-                // This process was suspended or starved, so heartbeats may wait unread in its sockets. Without the
-                // reset, it would blame the leader for its own pause.
+                // If this round ends much later than planned, the process was suspended or starved, and heartbeats may
+                // wait unread in its sockets. Count the leader as just heard, so that it is not blamed for this pause.
                 let planned = deadline.min(began + check_every);
                 if planned.elapsed() > late {
                     peers.reset_silence();
@@ -189,9 +199,11 @@ impl Detector {
     fn may_time_out(&mut self) -> bool {
         let metrics = self.raft.metrics();
         let report = metrics.borrow_watched();
+        // End the wait for a new cluster's first election if its time is over or a leader is known.
         self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
         let members = &report.membership_config;
         let slowest_needed = *self.peers.quorum_sync_time.lock();
+        // `rank` is the number of voters with a higher id. Each of them gets its chance before this replica.
         let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
         let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
         self.first_election_at.is_none() && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
@@ -218,7 +230,7 @@ impl Detector {
         }
         let position = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
         let (vote, last_log_id) = position.await.ok()?;
-        // Another replica has started an election meanwhile. A second one would only disturb it.
+        // The vote has changed, so an election has started meanwhile. A second election would only disturb that one.
         if vote != leader.vote {
             return None;
         }

@@ -8,8 +8,8 @@ use std::{
 
 use crate::raft::types::RaftId;
 
-/// The most samples that are kept of how the leader's log has grown. With one every 50 ms they cover the last few
-/// minutes.
+/// The maximum number of samples of the leader's last log index that are kept. Even with a sample every 50 ms, they
+/// cover the last few minutes.
 const SAMPLES_MAX: usize = 4_096;
 /// A follower that lacks more log entries than this is behind. An event reports when it has caught up.
 const BEHIND_ENTRIES: u64 = 1_000;
@@ -22,7 +22,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CaughtUp {
     pub id: RaftId,
-    /// How many entries it received meanwhile.
+    /// How many entries the follower received while it caught up.
     pub entries: u64,
     pub took: Duration,
 }
@@ -122,7 +122,8 @@ impl Followers {
                 Some(caught_up)
             }
             Some(behind) if behind.matched == matched => {
-                // No progress: it is down or receives a snapshot. The catch-up starts when it makes progress.
+                // The follower makes no progress, because it is down or receives a snapshot. If it has made none since
+                // it fell behind, move the start time, so that the reported duration covers only the catching up.
                 if behind.from == matched {
                     behind.since = now;
                 }
@@ -139,6 +140,7 @@ impl Followers {
     /// For how long, at least, a follower that has the log up to `matched` has been lacking an entry of this leader.
     /// Zero if it lacks none.
     pub fn lacks_for(&self, matched: Option<u64>, now: Instant) -> Duration {
+        // The first sample beyond `matched` says when the leader first had an entry that the follower lacks.
         let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
         self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
     }
@@ -150,11 +152,12 @@ impl Followers {
         if matched >= last {
             return Some(0);
         }
+        // `next` is the first sample beyond `matched`. If that is the oldest sample, the entry may be older still.
         let next = self.samples.partition_point(|(index, _)| *index <= matched);
         if next == 0 && self.samples.front().is_some() {
             return None;
         }
-        // An entry after the last sample is new.
+        // If there is no such sample, the entry was appended after the last sample, and its age counts as zero.
         let since = self.samples.get(next).map_or(now, |(_, at)| *at);
         u64::try_from(now.saturating_duration_since(since).as_millis()).ok()
     }

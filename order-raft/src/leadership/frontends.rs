@@ -32,6 +32,7 @@ pub struct Frontends {
     state: Mutex<Reachability>,
 }
 
+/// What a leader needs to decide whether frontends can reach it, and which replicas they could not reach.
 #[derive(Debug)]
 struct Reachability {
     /// When a frontend last contacted this replica, or when this replica last did not lead.
@@ -96,10 +97,12 @@ impl Frontends {
         if state.last_handover.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
             state.silence = self.silence_min;
         }
-        // Some frontend still reaches this leader. A transfer could cut off that one to help the other.
+        // If a frontend has reached this leader recently, do not hand over. A transfer could cut off that frontend in
+        // order to help another one.
         if now.saturating_duration_since(state.heard) < state.silence {
             return None;
         }
+        // Hand over, and double the silence that the next handover requires.
         state.heard = now;
         state.last_handover = Some(now);
         state.silence = (state.silence * 2).min(SILENCE_MAX.max(self.silence_min));
@@ -113,7 +116,8 @@ impl Frontends {
         let duration = match state.unreachable.get(&leader) {
             // A frontend reports the same outage many times, which must count once.
             Some(known) if now < known.until => return,
-            // The replica led again and is still unreachable. Each such attempt interrupts trading.
+            // The replica led again and is still unreachable. Each such attempt interrupts trading, so avoid the
+            // replica for twice as long.
             Some(known) => (known.duration * 2).min(AVOIDED_MAX),
             None => AVOIDED_MIN,
         };

@@ -15,6 +15,7 @@ const HEALTHY_MAX: Duration = Duration::from_secs(60);
 pub struct Preference {
     /// The preferred replica, and since when it has been healthy.
     healthy: Option<(RaftId, Instant)>,
+    /// How long the preferred replica must stay healthy before the next handover.
     healthy_min: Duration,
 }
 
@@ -46,7 +47,8 @@ impl Preference {
             return None;
         }
         self.healthy = None;
-        // Prepare for a failure now. After a success, the caller discards this value.
+        // Double the next wait now, in case this handover fails. After a success, the caller discards this
+        // `Preference`.
         self.healthy_min = (self.healthy_min * 2).min(HEALTHY_MAX);
         Some(preferred)
     }
@@ -59,7 +61,7 @@ const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
 /// After this time without a handover, the wait returns to [`BETTER_MIN`].
 const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
-/// The least by which a handover must shorten the round trip to a quorum. A smaller gain is not worth an election.
+/// The minimum by which a handover must shorten the round trip to a quorum. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
 /// Decides when a leader hands over to a follower that has a much shorter round trip to a quorum. It is kept from one
@@ -89,13 +91,14 @@ impl Placement {
     /// Whether the leader should hand over now. `own` is its round trip to a quorum, and `theirs` is that of its best
     /// follower. The leader's must have been more than twice as long for some time.
     pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
-        // A busy leader measures long round trips, because a probe waits for its thread several times. Any successor
-        // would be as busy.
+        // A busy leader measures round trips as too long, because a probe waits for its thread several times. Any
+        // successor would be as busy, so four times the lateness of the timers is added to the required gain.
         if own < theirs.saturating_mul(2).saturating_add(GAIN_MIN + self.lateness * 4) {
             self.interrupt();
             return false;
         }
         let since = *self.better_since.get_or_insert(now);
+        // The advantage must last twice as long as it had to before the previous handover, unless that was long ago.
         let wait = match self.moved {
             Some((at, wait)) if since - at < BACKOFF_RESET => (wait * 2).min(BETTER_MAX),
             _ => BETTER_MIN,

@@ -9,7 +9,7 @@ use std::{
 use bazaar_protocol::api::frontends::{FrontendLink, LinkState};
 use parking_lot::Mutex;
 
-/// The most frontends that are listed. Further ones work all the same.
+/// The maximum number of frontends in the list. Further frontends are served as usual, but are not listed.
 const FRONTENDS_MAX: usize = 1_024;
 /// A frontend that has not been heard for this long is removed from the list.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
@@ -48,7 +48,8 @@ impl Roster {
             return;
         }
         let first_heard = known.map_or(now, |entry| entry.first_heard);
-        // A link is noticed to be dead some time after the frontend was last heard.
+        // A link is reported as silent only some time after the frontend's last message, so such a report keeps the
+        // earlier time.
         let last_heard = match known {
             Some(entry) if state == LinkState::Silent => entry.last_heard,
             _ => now,

@@ -33,21 +33,24 @@ const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
 /// time.
 const LEADERLESS_TICKS: u64 = 20;
 
-/// Runs the checks until `shutdown`. The loop runs on every replica, because it also purges the log and reports a
-/// missing leader.
+/// Runs the leader's periodic checks of its followers and of who should lead, until `shutdown`. The loop runs on every
+/// replica, because it also purges the log and reports a missing leader.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     // Cancel the work in progress too: without a quorum, a membership change could wait forever.
     shutdown.run_until_cancelled(run_ticks(&node)).await;
 }
 
+/// Does the periodic work of a replica every `TICK_EVERY`, for ever. Every replica purges its log. A leader also tracks
+/// its followers, and hands over if another replica should lead. Any other replica reports a missing leader.
 async fn run_ticks(node: &Node) -> ! {
     let mut ticks = ticks(TICK_EVERY);
-    // The first tick has no planned time against which it could be late.
+    // Skip the first tick, which fires at once and so says nothing about how late this process runs its timers.
     ticks.tick().await;
     let mut preference = Preference::default();
     let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
     for tick in 1_u64.. {
+        // Wait for the next tick, and record how late it came. A busy process measures round trips as too long.
         placement.note_lateness(ticks.tick().await.elapsed());
         let report = node.raft.metrics().borrow_watched().clone();
         purge_log(node, &report).await;
@@ -71,7 +74,7 @@ async fn run_ticks(node: &Node) -> ! {
             if leaderless_ticks == LEADERLESS_TICKS {
                 node.events.note(report.current_term, EventDetails::NoLeader { reason: node.why_no_leader() });
             }
-            // What this replica saw as the leader will be out of date if it leads again.
+            // Forget what this replica saw as the leader, because that will be out of date if it leads again.
             node.frontends.reset();
             preference = Preference::default();
             placement.interrupt();
@@ -124,17 +127,20 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
         return;
     }
     let own = *node.peers.quorum_round_trip.lock();
+    // No other replica can be better by the minimum gain, so restart the wait for a handover.
     if own.is_some_and(|own| own < GAIN_MIN) {
         return placement.interrupt();
     }
     let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
     let best = voters.filter_map(|id| Some((node.peers.get(id).status()?.quorum_round_trip?, id))).min();
-    // On a congested link, replies come in bursts. The gaps between them say nothing against a follower.
+    // If a round trip is unknown, return without restarting the wait for a handover. On a congested link, replies come
+    // in bursts, and a gap between them does not mean that the follower has become a worse choice.
     let Some((own, (theirs, to))) = own.zip(best) else { return };
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
         if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms) {
-            // The checks of a planned handover take several round trips, and would protect trades that hardly flow.
+            // This leader is so far from a quorum that trades hardly flow. So skip the checks of a planned handover,
+            // which protect running trades but take several round trips.
             return node.resign_for(to, &why).await;
         }
         // A failure is recorded as an event, and a later tick tries again.
@@ -175,12 +181,14 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// The healthy voter with the highest number above this replica's.
+/// The voter that should lead if the configuration prefers the highest id: the one with the highest number among those
+/// that can lead. `None` if no such voter has a higher number than this replica.
 fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
     report.membership_config.voter_ids().filter(|id| id.replica > node.id() && can_lead(node, report, *id)).max()
 }
 
-/// Whether a follower is healthy, and not known to be out of the frontends' reach.
+/// Whether the leader may choose the voter `id` as its successor. The voter must be another replica, have nearly the
+/// whole log, and be healthy, and frontends must not have failed to reach it recently.
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
         && id != report.id

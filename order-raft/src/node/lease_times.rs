@@ -17,11 +17,13 @@ const NEARBY_TTL_PERCENT: u32 = 70;
 /// the leases that it has backed end. Once a quorum has done so, this function passes that time to the gate, which
 /// otherwise waits for a whole TTL.
 pub(super) fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
-    // A quorum of members that this leader has chosen need not overlap the quorums of its predecessors.
+    // If this leader has changed the membership in its own term, keep the full wait. A quorum of the new members need
+    // not overlap the quorums of earlier leaders, so it might not know of their leases.
     if members.log_id().is_some_and(|id| id.leader_id.term >= term) {
         return;
     }
     let clock = node.peers.clock;
+    // Find the earliest time by which all members of some quorum have seen their promises to earlier leaders end.
     let end = quorum_value(members, |id| {
         if id == node.raft_id {
             let now = clock.now();
@@ -43,8 +45,9 @@ pub(super) fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration
     let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
     *node.peers.short_lease.lock() = match round_trip {
         Some(time) if node.gate.has_outlasted_predecessors(term) => Some((term, leases.ttl().min(nearby + time * 2))),
-        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members
-        // that this leader adds know of them, and can tell its successor.
+        // `None` makes appends ask for a whole TTL. That is needed while leases of earlier leaders may last: a member
+        // that this leader adds then promises long enough to cover those leases too, and reports that to the next
+        // leader.
         _ => None,
     };
 }

@@ -15,15 +15,18 @@ use crate::{
 /// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
 /// size of the log still applies.
 pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
-    // A damaged snapshot replaces no entries, and the state of another replica must reach the log.
+    // Keep the log while the state is damaged. A damaged snapshot cannot stand in for purged entries, and the repair
+    // fetches a state from another replica, which this log must be able to continue.
     if node.state.old_damage().is_some() {
         return;
     }
+    // `through` is the last index to purge. There is nothing to do unless it is beyond what is purged already.
     let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
     let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
     let is_catching_up = |id: RaftId| {
         let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
-        // A transfer can crowd out heartbeats and new connections, and it may follow one that failed.
+        // A follower that receives a snapshot counts even if it seems to have failed. The transfer can crowd out
+        // heartbeats and new connections, and a recorded refusal may belong to an earlier transfer.
         let is_restoring = node.peers.get(id).state().is_restoring();
         is_restoring || (!has_failed && node.answered_recently(report, id))
     };
@@ -76,8 +79,9 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
         LogAction::PurgeThrough(index) => {
             tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
             let purged = node.raft.trigger().purge_log(index).await;
-            // Raft postpones the purge while it sends these entries. A follower that is slower than the trades would
-            // do that for ever and fill this disk, so it gets a snapshot instead.
+            // Raft postpones the purge while it sends these entries to a follower. A follower that is slower than the
+            // trades would delay the purge for ever, and this disk would fill. So close the link to each such follower,
+            // which ends the sending. The follower then gets a snapshot instead.
             for (id, matched) in report.replication.iter().flatten() {
                 if matched.is_none_or(|last| last.index < index)
                     && let peer = node.peers.get(*id)

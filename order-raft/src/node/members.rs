@@ -69,12 +69,16 @@ impl Node {
         Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
     }
 
+    /// Whether this leader has reported `member` as lost, and has not seen it answer since. False on other replicas.
     fn is_silent(&self, member: RaftId) -> bool {
         self.followers.lock().is_silent(member)
     }
 
+    /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it
+    /// lacks. Returns 0 if it lacks nothing, and `None` if the lag is unknown.
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
+        // `matched` is the index of the last entry that the member has.
         let matched = last - lag_entries(report, member)?.min(last);
         let followers = self.followers.lock();
         followers.lag_ms(matched, last, Instant::now())
@@ -159,7 +163,8 @@ impl Node {
                 "replica {id} is not a voter; start it with an empty data directory and run: bazaar members add {id}"
             )));
         };
-        // The new incarnation runs. The promotion fails until it has caught up, and both steps can be repeated.
+        // `Replace` means that the new incarnation is running, so add it and give it the vote. The promotion fails
+        // until it has caught up. The replica then asks again, and both steps are safe to repeat.
         if let RejoinRequest::Replace(_) = request {
             let Member { peers, service, admin } = member.clone();
             self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
@@ -173,9 +178,10 @@ impl Node {
     pub(super) async fn rejoin(&self) {
         let obstacles = Problems::default();
         let mut has_asked = false;
-        // The applied membership, because a new leader can still undo a later one.
+        // Check the applied membership, not the newest in the log, because a new leader can undo an uncommitted one.
         while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
             let asked = joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await;
+            // Log why the request has failed, but only if the reason differs from the previous one.
             let new_obstacle = asked.err().filter(|obstacle| obstacles.note((), &obstacle.to_string()));
             if let Some(obstacle) = new_obstacle {
                 tracing::info!("{obstacle}");
@@ -196,9 +202,11 @@ impl Node {
     /// does not fit the current membership.
     pub async fn change_members(self: &Arc<Self>, change: MemberChange) -> Result<Members, ApiError> {
         let node = Arc::clone(self);
-        // In its own task, because a step that is dropped between its two entries leaves a joint membership behind.
+        // The step runs in its own task, so that a timeout cannot cancel it. A step that is dropped between its two log
+        // entries would leave a joint membership behind.
         let step = tokio::spawn(async move { node.step(change).await });
         match tokio::time::timeout(STEP_TIMEOUT, step).await {
+            // The step has ended in time. Pass on its error, or report a panic of its task as an internal error.
             Ok(done) => done.unwrap_or_else(|error| Err(ApiError::new(ErrorKind::Internal, error.to_string())))?,
             Err(_) => {
                 let text = format!(
@@ -211,7 +219,10 @@ impl Node {
         Ok(self.members())
     }
 
+    /// Carries out one membership change on the leader. Fails if this replica does not accept requests, or if another
+    /// change is in progress. `CheckStop` changes nothing: it only checks that a majority works without a replica.
     async fn step(&self, change: MemberChange) -> Result<(), ApiError> {
+        // The field `outcome` says whether a trade happened, so it is removed from this error.
         self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         // A step checks the membership and then changes it. Another step in between would make the checks worthless.
         let _one_at_a_time = self.changing_members.try_lock().map_err(|_| busy(CHANGE_IN_PROGRESS))?;
@@ -230,6 +241,8 @@ impl Node {
         }
     }
 
+    /// Adds `replica`, which waits at the addresses in `member`, to the cluster as a learner. A learner receives the
+    /// log but does not vote. Succeeds too if this incarnation of the replica is a member already.
     async fn add(&self, replica: ReplicaId, member: Member) -> Result<(), ApiError> {
         self.check_reachable(replica, &member.peers).await?;
         let id = self.invite(replica, &member).await?;
@@ -258,7 +271,8 @@ impl Node {
         )))
     }
 
-    /// Asks a waiting replica to join; returns its Raft id with the incarnation.
+    /// Asks `replica`, which waits at the addresses in `member`, to join this cluster. Returns its Raft id, which
+    /// includes the incarnation from its reply. Fails if it refuses, or if another replica answers at that address.
     async fn invite(&self, replica: ReplicaId, member: &Member) -> Result<RaftId, ApiError> {
         let url = self.caller.url(&member.admin, "/admin/join");
         let request = JoinRequest { cluster_id: self.cluster_id.clone() };
@@ -276,6 +290,8 @@ impl Node {
         Ok(RaftId { replica, incarnation: reply.incarnation })
     }
 
+    /// Makes the learner `replica` a voter. Fails unless the learner answers and has nearly the whole log, and a
+    /// majority of the new voters works. Succeeds too if the replica is a voter already.
     async fn promote(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
@@ -303,12 +319,14 @@ impl Node {
         // between have a larger quorum with a voter that never returns.
         let others = membership.voter_ids().filter(|id| id.replica != replica);
         let voters: BTreeSet<RaftId> = others.chain([learner]).collect();
+        // `None` means that no voter is about to be stopped.
         self.check_majority(&voters, None).await?;
         self.events.note(report.current_term, EventDetails::Promoting { replica });
         self.change(Change::ReplaceAllVoters(voters)).await
     }
 
-    /// Checks that trades would go on with these `voters`, also while one of them is `stopped`.
+    /// Checks that a majority of `voters` answers and stores entries, so that trades would go on with that membership.
+    /// `stopped` names a replica that is about to be stopped, and so does not count as working.
     async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
         let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
         let answers = join_all(running.iter().map(|id| self.answers_within(VOTER_ANSWER_TIMEOUT, *id))).await;
@@ -324,7 +342,8 @@ impl Node {
         if working >= quorum {
             return Ok(());
         }
-        // If most disks are full, a replica with a larger one is the way out. Its promotion commits from the reserve.
+        // If most disks are full, promoting a replica with a larger disk is the way out. So allow a change that adds a
+        // working voter, as long as a majority answers. The full disks store that change in their reserve.
         let present: BTreeSet<RaftId> = report.membership_config.voter_ids().collect();
         let adds_working_voter = voters.difference(&present).any(|id| !problems.contains_key(id));
         if adds_working_voter && answers.iter().filter(|has_answered| **has_answered).count() >= quorum {
@@ -334,6 +353,9 @@ impl Node {
         Err(conflict(format!("only {working} of {} voters would work, which is not a majority{reasons}", voters.len())))
     }
 
+    /// Removes `replica` from the cluster, whether it is a voter or a learner. A voter is removed only if a majority of
+    /// the remaining voters works. If `replica` is this leader, it only hands over, and the returned error tells the
+    /// caller to repeat the request at the new leader.
     async fn remove(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
@@ -360,10 +382,11 @@ impl Node {
             self.events.note(report.current_term, EventDetails::Removing { replica });
             self.change(Change::RemoveVoters(voters)).await?;
         }
-        // If it is no member, this succeeds too: a caller that has lost the response must be able to ask again.
+        // If the replica is not a member at all, this succeeds too, so a caller that lost the response can ask again.
         self.remove_learners(learners).await
     }
 
+    /// Removes these learners from the membership. Writes no log entry if the set is empty.
     async fn remove_learners(&self, learners: BTreeSet<RaftId>) -> Result<(), ApiError> {
         if learners.is_empty() { Ok(()) } else { self.change(Change::RemoveNodes(learners)).await }
     }
@@ -371,8 +394,8 @@ impl Node {
     /// Completes a change that an earlier leader started. Until then, commits need a majority of both the old and the
     /// new voters.
     pub async fn finish_joint_membership(&self) {
-        // If the lock is taken, the joint membership belongs to a running step. Otherwise a change that adds nobody
-        // makes openraft write the final membership.
+        // A joint membership is the first half of a change. If the lock below is taken, a running step will complete
+        // it. Otherwise a change that adds nobody makes openraft write the final membership.
         if !is_joint(&self.raft_metrics()) {
             return;
         }
@@ -383,12 +406,15 @@ impl Node {
         }
     }
 
+    /// Asks Raft to change the membership, and waits until the change is committed. The caller must hold the lock
+    /// `changing_members`.
     async fn change(&self, change: Change) -> Result<(), ApiError> {
         assert!(self.changing_members.try_lock().is_err(), "a membership change runs without the lock");
         // With `false`, removed voters leave the cluster instead of staying as learners.
         self.raft.change_membership(change, false).await.map(drop).map_err(|error| self.change_error(error))
     }
 
+    /// Converts Raft's error for a membership change into the error that the operator sees.
     fn change_error(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ApiError {
         match error {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
@@ -404,14 +430,17 @@ impl Node {
     }
 }
 
+/// Whether the cluster is halfway through a change of its voters, so that it has both an old and a new set of them.
 fn is_joint(report: &RaftMetrics) -> bool {
     report.membership_config.membership().get_joint_config().len() > 1
 }
 
+/// The error for a membership change that does not fit the present state of the cluster.
 fn conflict(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipConflict, text)
 }
 
+/// The error for a membership change that cannot run now, but may succeed if it is repeated later.
 fn busy(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipBusy, text)
 }

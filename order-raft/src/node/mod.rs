@@ -209,11 +209,13 @@ impl Node {
         }
     }
 
-    /// Notifies when [`Self::report`] has changed.
+    /// Returns a receiver that is notified whenever the result of [`Self::report`] has changed.
     pub(crate) fn watch_report(&self) -> watch::Receiver<Option<StatusReport>> {
         self.reported.subscribe()
     }
 
+    /// Recomputes the status for the frontends and the catalog, and notifies its watchers if it has changed. The age of
+    /// the quorum's acknowledgement is left out, because it would differ every time.
     fn update_report(&self) {
         let report = Some(StatusReport { quorum_ack_age_ms: None, ..self.report() });
         if *self.reported.borrow() != report {
@@ -221,6 +223,8 @@ impl Node {
         }
     }
 
+    /// Whether this replica can do the work of its `role`: a leader accepts requests, and a follower or learner hears
+    /// the leader and keeps up with the log.
     fn is_ready(&self, role: Role) -> bool {
         match role {
             Role::Leader => self.admit().is_ok(),
@@ -229,6 +233,7 @@ impl Node {
         }
     }
 
+    /// Whether this replica leads but cannot commit new entries, because no quorum stores them.
     fn is_stalled(&self, role: Role) -> bool {
         role == Role::Leader && self.why_no_commit().is_some()
     }
@@ -242,6 +247,8 @@ impl Node {
         started.map_err(|fatal| ApiError::new(ErrorKind::Internal, fatal.to_string()))
     }
 
+    /// This replica's present role, term and log positions. On a leader, the result also says when a quorum last
+    /// acknowledged it.
     pub fn status(&self) -> ReplicaStatus {
         let mut status = {
             let metrics = self.raft.metrics();
@@ -250,11 +257,13 @@ impl Node {
             let ack = if leads { self.quorum_ack(report.current_term, &report.membership_config) } else { None };
             ReplicaStatus::of(&report, ack)
         };
-        // The gate learns of a new term a moment later. Until then, this replica cannot answer.
+        // The gate, which releases responses, learns of a new term a moment after Raft. Until then this replica cannot
+        // answer requests, so it reports that it has not applied an entry of its term yet.
         status.own_term_applied &= self.gate.term() == Some(status.term);
         status
     }
 
+    /// The voting replicas, with the addresses at which frontends and the catalog reach them.
     pub(crate) fn voters(&self) -> Vec<ServiceAddress> {
         status::voters(&self.membership(), &self.peers.ports)
     }
@@ -269,6 +278,8 @@ impl Node {
                 Some(self.peers.get(id).state().acknowledged(term)?.sent)
             }
         };
+        // `quorum_value` finds the lowest value that a quorum stays within. `Reverse` turns that into the latest time
+        // that a quorum has reached.
         quorum_value(members, |id| sent(id).map(Reverse)).map(|Reverse(at)| at)
     }
 
@@ -277,7 +288,8 @@ impl Node {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// Returns the status if this replica accepts trades and reads now.
+    /// Checks that this replica may accept trades and reads now, and returns its status if so. It must be a leader that
+    /// is not handing over, has applied an entry of its own term, and has heard from a quorum recently.
     ///
     /// # Errors
     /// `not_leader`, `no_leader` or `no_quorum`; nothing was proposed.
@@ -289,8 +301,9 @@ impl Node {
                 .with_outcome(CommitStatus::NotApplied)
                 .with_leader(Some(successor)));
         }
-        // Even the newest acknowledgement is for a message that left one round trip ago. A follower also sends it only
-        // after its pending writes, and the next one takes as long again.
+        // The quorum's acknowledgement may be older than the configured limit by `delay_ms`, so that a slow network or
+        // disk does not look like a lost quorum. Even the newest acknowledgement is for a message that left one round
+        // trip ago. A follower also replies only after its pending disk syncs, and its next reply takes as long.
         let round_trip = self.peers.quorum_round_trip.lock().unwrap_or_default();
         let delay_ms = (round_trip + 3 * *self.peers.quorum_sync_time.lock()).as_millis() as u64;
         status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(delay_ms), Instant::now())?;
@@ -306,8 +319,9 @@ impl Node {
     /// their old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
         let expected = self.witnesses.expected_by(Witness::Catalog).filter(|expected| *expected != self.cluster_id)?;
+        // The catalog's cluster is the right one if this cluster is empty, or if the catalog's was restored later.
         let is_outranked = self.state.stock_count() == 0 || is_restored_after(&expected, &self.cluster_id);
-        // A stray catalog with wrong addresses must not stop a cluster that has its own.
+        // If a catalog of this cluster has connected, the other catalog merely has wrong addresses, and is ignored.
         if is_outranked && !self.catalog.has_connected() { Some(expected) } else { None }
     }
 
@@ -319,24 +333,27 @@ impl Node {
     pub async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         self.clock.settle().await?;
         self.admit()?;
-        // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so
-        // the check still holds when the entry is applied.
+        // An admitted leader has applied all entries of earlier terms, so it knows the cluster version. The version
+        // never falls, so an operation that passes this check is still allowed when its entry is applied.
         let version = self.state.cluster_version();
         if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
         }
-        // Apply relies on this, and an entry that it cannot handle would stop every replica.
+        // Validate before proposing. The state machine assumes valid operations, and an entry that it cannot handle
+        // would stop every replica.
         operations
             .iter()
             .try_for_each(Operation::validate)
             .map_err(|invalid| ApiError::from(invalid).with_outcome(CommitStatus::NotApplied))?;
         if self.lacks_space() {
-            // In a box, or every trade would copy this large future around.
+            // This rarely used future is large. Boxing it keeps the future of `submit` small for ordinary trades.
             return Box::pin(self.submit_without_space(operations)).await;
         }
         self.propose(operations).await
     }
 
+    /// Queues `operations` for the proposer, which puts them into a log entry, and waits for their decisions. Fails at
+    /// once, with nothing proposed, if the queue is full or the proposer has stopped.
     async fn propose(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let (reply, answer) = oneshot::channel();
         let submission = Submission { operations, context: RequestContext::current(), reply };
@@ -345,11 +362,13 @@ impl Node {
             TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
                 .with_outcome(CommitStatus::NotApplied),
         })?;
+        // If the proposer drops the reply channel, the replica is stopping, and the entry may be committed or not.
         answer.await.map_err(|_| stopping())?
     }
 
     /// Like [`Self::read`], for one query.
     pub async fn query<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiError> {
+        // `read` returns one result for each query, so `[0]` is the only one.
         query.decode_output(&self.read(&[query.clone().into()]).await?[0])
     }
 
@@ -360,6 +379,7 @@ impl Node {
     /// # Errors
     /// As [`Self::submit`], without an outcome; `internal` if the store fails.
     pub async fn read(&self, reads: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
+        // The field `outcome` says whether a trade happened, so it is removed from the error of a read.
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         let leadership_lost = || {
             ApiError::new(ErrorKind::NoLeader, "the leader changed during the read; try again")
@@ -370,7 +390,8 @@ impl Node {
             // order of its successor does not exist.
             let read_index = self.confirm_leadership(status.term).await.ok_or_else(leadership_lost)?;
             self.wait_applied(read_index).await;
-            // Whoever learns of an order must not find the quantity from before it in a cache afterwards.
+            // Wait until no cache has quantities from before `read_index`. Otherwise a client could learn of an order,
+            // and then look up the quantity from before that order.
             self.gate.pass(read_index).await.map_err(|LeadershipLost| leadership_lost())?;
             self.read_released(reads, &leadership_lost).await
         };
@@ -397,6 +418,7 @@ impl Node {
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
         let read = move || -> Result<_, Fault> {
+            // The highest log index whose effect any of the answers shows.
             let mut shown = 0;
             let mut answers = Vec::with_capacity(reads.len());
             for read in &reads {
@@ -420,9 +442,10 @@ impl Node {
         Ok(answers)
     }
 
+    /// Waits until this replica has applied the log entries up to `index`. There is no timeout.
     async fn wait_applied(&self, index: u64) {
         let mut applied = self.state.watch_applied();
-        // It cannot fail: `self.state` holds the sender.
+        // The wait fails only if the channel's sender is dropped, and `self.state` keeps that sender alive.
         let _ = applied.wait_for(|id| crate::state_machine::index_of(*id) >= index).await;
     }
 
@@ -440,6 +463,7 @@ impl Node {
             }
             Some(clock.at(self.peers.get(id).state().acknowledged(term)?.lease_end))
         };
+        // Thanks to `Reverse`, this is the latest time until which all members of some quorum back a lease.
         let Reverse(backed_until) = quorum_value(&self.membership(), |id| backs_until(id).map(Reverse))?;
         let end = backed_until.min(acknowledged_until.plus(self.config.leases.ttl()));
         // The next leader asks a quorum when the old leases end. This replica may be the only one in both quorums, so
@@ -451,8 +475,8 @@ impl Node {
         self.gate.grant(term, end, committed.map_or(0, |id| id.index))
     }
 
-    /// The leader to show to people; `None` if this replica no longer hears it. Raft itself names a dead leader until
-    /// the next term begins, which never happens without a quorum.
+    /// The leader to show to operators; `None` if this replica no longer hears that leader. Raft itself names a dead
+    /// leader until the next term begins, which never happens without a quorum.
     pub(crate) fn present_leader(&self, status: &ReplicaStatus) -> Option<ReplicaId> {
         if status.role == Role::Leader || self.hears_leader() { status.leader } else { None }
     }
@@ -468,7 +492,8 @@ impl Node {
     /// # Errors
     /// If Raft stopped, for example because its storage failed. The process must exit.
     pub async fn follow_raft(&self, shutdown: CancellationToken) -> anyhow::Result<()> {
-        // Raft reports all metrics about ten times per trade, and these parts rarely.
+        // Raft updates its full metrics about ten times per trade. So the loop normally wakes only for the role, the
+        // members and the snapshot, which rarely change.
         let mut server = self.raft.server_metrics();
         let mut snapshot = self.raft.watch_snapshot_progress();
         let mut all = self.raft.metrics();
@@ -480,6 +505,7 @@ impl Node {
             if self.gate.term() != leads {
                 self.gate.set_term(leads);
             }
+            // Read the status again, because it depends on the term that the gate has just been given.
             let after = self.status();
             for event in describe(&before, &after) {
                 self.events.note(after.term, event);
@@ -506,6 +532,7 @@ impl Node {
     }
 }
 
+/// The error for a request that was with the proposer when the replica stopped. Its entry may still be committed.
 fn stopping() -> ApiError {
     let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
     ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown)

@@ -31,14 +31,18 @@ const ROUND_EVERY: Duration = Duration::from_millis(100);
 /// A clock that differs from those of the other replicas by at least this many seconds causes a warning.
 const CLOCK_WARNING_SECONDS: u64 = 5;
 
-/// Dials all members and evaluates their statuses, until `shutdown`.
+/// Keeps the links to all other members open, until `shutdown`. Each round also updates what depends on those links:
+/// the cluster's clock, the round trip and sync time of a quorum, whether heartbeats are sent, and the lease times.
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
+    // The links stay open while this list holds them. Replacing the list closes the links to former members.
     let mut _connections = Vec::new();
     let mut ticks = ticks(ROUND_EVERY);
     loop {
+        // Subscribe before the work, or a change during this round would be missed.
         let changed = node.peers.changed.notified();
         let members = node.membership();
-        // An earlier incarnation of this replica has this replica's address.
+        // Skip every incarnation of this replica: an earlier one has the same address, so this replica would dial
+        // itself.
         let others = members.nodes().filter(|(id, _)| id.replica != node.id());
         _connections = others.map(|(id, member)| network.connect(*id, member)).collect();
         compare_clocks(&node, &members);
@@ -49,6 +53,7 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         let sync = |id| if id == node.raft_id { Some(own_sync) } else { Some(node.peers.get(id).status()?.sync_time) };
         *node.peers.sync_time.lock() = own_sync;
         *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
+        // Switch Raft's heartbeats off while no quorum is reachable, so that the followers can elect another leader.
         node.raft.runtime_config().heartbeat(reaches_quorum(&node, &members));
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);
@@ -84,12 +89,14 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
             node.clock.heard(voter.replica, status.time, *arrived);
         }
     }
+    // Right after a jump of this machine's clock, it is not known yet which clock is wrong, so do not warn.
     if node.clock.is_in_doubt() {
         return;
     }
     let own = Timestamp::of(SystemTime::now());
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
-    // Readings that were delayed on their way look like a clock that is ahead, and a link closes after a few seconds.
+    // Warn only from `CLOCK_WARNING_SECONDS` on. A smaller difference may come from readings that were delayed on their
+    // way. Longer delays do not occur, because a silent link closes after a few seconds.
     let text = |seconds| format!("the clock is {seconds} s away from those of the other replicas; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }

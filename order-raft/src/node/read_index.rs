@@ -25,11 +25,13 @@ pub(crate) struct ReadIndex {
 }
 
 impl Node {
-    /// Returns the commit index, after a quorum has acknowledged a message of `term` that was sent after the call.
-    /// Returns `None` if that takes too long or the term is over. This replica must have committed an entry of `term`.
+    /// Confirms that this replica still leads in `term`: sends a heartbeat, and waits until a quorum has acknowledged a
+    /// message that was sent after this call began. Returns the commit index from the start of the call, or `None` if
+    /// the wait takes too long or the term is over. This replica must already have committed an entry of `term`.
     pub(super) async fn confirm_leadership(&self, term: u64) -> Option<u64> {
         let began = Instant::now();
-        // Ask Raft itself. Its metrics may not show yet that this replica has voted for another one.
+        // Read the term from Raft's own state, because the metrics may not show yet that this replica has voted for
+        // another candidate.
         let state = self.raft.with_raft_state(|state| {
             (
                 state.vote_ref().leader_id.term,
@@ -103,6 +105,9 @@ impl Node {
         })
     }
 
+    /// Asks the leader, over its admin API, for a commit index that a quorum has confirmed. A follower that has applied
+    /// that index has every trade that was acknowledged before the call. Fails with `no_leader` if no leader of this
+    /// cluster answers.
     async fn read_index_of_leader(&self) -> Result<ReadIndex, ApiError> {
         let no_leader = |why: String| Err(ApiError::new(ErrorKind::NoLeader, why));
         // Raft remembers a leader until the next election. Do not wait for a timeout from one that is gone.
@@ -115,7 +120,8 @@ impl Node {
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
             Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),
-            // After a restore, the new cluster has the addresses of the old one.
+            // Another cluster has answered, so its index means nothing here. That happens after a restore, because the
+            // new cluster has the addresses of the old one.
             Ok(Data { data }) => {
                 no_leader(format!("address {} now belongs to cluster {}", leader.admin, data.cluster_id))
             }

@@ -33,21 +33,26 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(watch_damage(&node)).await;
 }
 
+/// Checks about twice a second whether this replica has damaged data. If it has, and the others can do without it, the
+/// replica gives up any leadership and reports the damage as a fault, which restarts it into its repair.
 async fn watch_damage(node: &Node) -> ! {
     loop {
         let applied = node.state.applied_index();
-        // Each replica has its own pace, so that two that want to leave do not block each other again.
+        // The pause depends on the replica's number. So if two damaged replicas have asked to leave at the same moment
+        // and blocked each other, their next attempts come at different times.
         sleep(ROUND_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
         let Some((part, damage)) = node.condition.damage() else {
-            // A snapshot from the leader also ends the damage. A later round repeats a failed deletion.
+            // There is no damage, or a snapshot from the leader has ended it. Delete any state that was fetched for a
+            // repair. If the deletion fails, a later round repeats it.
             let _ = replacement::discard(&node.data).await;
             continue;
         };
         let started = Instant::now();
         match prepare(node, part, applied).await {
             Ok(()) => {
-                // A failure is recorded as an event, and the others elect a leader.
+                // If the handover fails, that is recorded as an event, and the other replicas elect a leader.
                 let _ = node.hand_over("it restarts for a repair").await;
+                // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
                 match part {
                     Part::Log => node.log.fail(damage),
                     Part::State => node.state.fail(damage),
@@ -60,7 +65,7 @@ async fn watch_damage(node: &Node) -> ! {
                 if is_new {
                     tracing::error!("{damage}; the replica keeps its vote, and {obstacle:#}");
                 }
-                // An attempt that has cost the others much is repeated later.
+                // Pause for as long as the attempt took, because a long attempt has put load on other replicas.
                 sleep(started.elapsed()).await;
             }
         }
@@ -79,9 +84,10 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
             bytes_max: free_bytes(&node.data) / 2,
         };
         replacement::obtain(&node.data, node.id(), &node.config, &node.caller, &request).await?;
-        // The limit on the size of the log applies also during a long transfer.
+        // The log may have been purged during a long transfer, and then may not continue the fetched state.
         ensure!(index_of(node.log.bounds().purged) == request.through, "the repair needs a newer state");
-        // No trade commits, so a restart costs none. A follower may be waiting for a snapshot from this state.
+        // If this leader cannot commit anyway, leave at once: a restart interrupts no trades. The cause may even be a
+        // follower that waits for a snapshot, which the damaged state cannot supply.
         if node.is_stalled(node.status().role) {
             return Ok(());
         }
@@ -106,5 +112,7 @@ async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
         return None;
     }
     let reply = timeout(peer.timeout(ROUND_EVERY), peer.link(LinkKind::Control)?.call(ToPeer::Stays, None)).await;
+    // The three `Ok`s mean: no timeout, the link stayed open, and the peer executed the call. `true` means that it
+    // stays.
     matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
 }

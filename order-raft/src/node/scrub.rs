@@ -25,14 +25,17 @@ pub(super) async fn repeat(node: &Node) {
     }
 }
 
+/// Reads the whole log and the whole state once, so that their checksums are verified. Damage is recorded for a later
+/// repair, and the result is logged.
 async fn scrub(node: &Node) {
-    // Raft does not need this data now, so the replica goes on. `repair.rs` decides when it can leave.
+    // Damage in the log is only recorded, and the replica keeps running, because Raft does not need these old entries
+    // now. `repair.rs` decides when the replica can leave for a repair.
     let log = scrub_log(node).await.inspect_err(|fault| {
         if fault.is_untrusted() {
             node.condition.old_log_damage.get_or_init(|| fault.clone());
         }
     });
-    // The state records its own damage.
+    // The state store records any damage that it finds by itself.
     let state = scrub_state(node).await;
     match log.and(state) {
         Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
@@ -40,9 +43,12 @@ async fn scrub(node: &Node) {
     }
 }
 
+/// Reads all log entries in small portions with pauses between them, which verifies their checksums. Returns the first
+/// fault that it finds.
 async fn scrub_log(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.bounds().last.map(|id| id.index);
+    // The index at which the next portion begins; `None` when the whole log has been read.
     let mut next = Some(0);
     while let Some(start) = next
         && next <= end
@@ -54,8 +60,11 @@ async fn scrub_log(node: &Node) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Reads every column family of the state database in small portions with pauses between them, which verifies the
+/// checksums. Returns the first fault that it finds.
 async fn scrub_state(node: &Node) -> Result<(), Fault> {
     for family in FAMILIES {
+        // The key at which the next portion begins. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;

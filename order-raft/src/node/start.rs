@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-/// Most requests that wait for the proposer.
+/// The maximum number of requests that wait for the proposer. Further requests are rejected as overloaded.
 const SUBMISSIONS_MAX: usize = 4_096;
 /// How long the other replicas of a new cluster leave the first election to the one with the highest id.
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
@@ -60,7 +60,9 @@ pub(crate) struct Started {
     pub(crate) events: Arc<Events>,
 }
 
-/// Starts a node whose tasks run until `work` is cancelled. From now on the replica votes.
+/// Starts Raft on the opened `stores`, builds the `Node` around it, and spawns all background tasks, which run until
+/// `work` is cancelled. The other replicas connect to `listener`, so from now on this replica votes. `data` is the data
+/// directory.
 pub(crate) async fn start(
     config: Arc<ClusterConfig>,
     data: &Path,
@@ -87,7 +89,8 @@ pub(crate) async fn start(
         openraft::Raft::new(raft_id, raft_config, network.clone(), raft_log, StateMachine::new(Arc::clone(&state)))
             .await
             .context("cannot start Raft")?;
-    // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
+    // The members are read only after Raft has started. After a crash, Raft first applies the newest entries again, and
+    // the membership may be in one of them.
     peers.ports.load(state.summary().position.membership.nodes(), &config);
     check_members_configured(&state, &config, &peers, &identity, data)?;
     let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
@@ -147,7 +150,7 @@ pub(crate) async fn start(
     tasks.spawn(peer_links::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(check_data(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
-    // Not among the tasks, because these two can end while the replica runs.
+    // These two futures are not added to `tasks`, because they may finish while the replica keeps running.
     if node.rejoins {
         let rejoining = Arc::clone(&node);
         tokio::spawn(work.clone().run_until_cancelled_owned(async move { rejoining.rejoin().await }));
@@ -164,11 +167,12 @@ pub(crate) async fn start(
         incoming: data.join("incoming"),
         on_event,
     };
-    // Frontends check the highest id first, so in a new cluster that replica gets the first chance. The others vote.
+    // Frontends try the replica with the highest id first. So in a new cluster, that replica starts an election at
+    // once, while the others wait for a while before they start their own.
     let mut first_election_at = None;
     if is_new && !node.rejoins {
         if config.replicas.iter().all(|replica| replica.id <= node.id()) {
-            // If the others are not up yet, the election timer tries again.
+            // `true` asks for a pre-vote first. If the others are not up yet, the election timer tries again.
             raft.trigger().elect(true).await.context("cannot start the first election")?;
         } else {
             first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT);
@@ -232,6 +236,7 @@ fn check_members_configured(
     )
 }
 
+/// Builds openraft's configuration from the `[raft]` settings, and switches off what this crate does by itself.
 fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
     let tuning = &config.raft;
     Config {

@@ -24,7 +24,8 @@ pub(super) async fn sweep_holds(node: &Node) {
         if node.state.has_expired_holds(node.clock.now()) && node.admit().is_ok() && !node.is_exhausted() {
             let now = node.clock.now();
             let sweep = Command { version: node.state.cluster_version(), time: now, operations: Vec::new() };
-            // Holds that have expired since `now` wait for the next round. Otherwise each could get its own entry.
+            // One sweep ends a limited number of holds. If some that had expired at `now` remain, sweep again at once.
+            // Holds that have expired since `now` wait for the next tick, or each could get its own entry.
             let written = node.raft.client_write(LogCommand::encode(&sweep)).await;
             if written.is_ok() && node.state.has_expired_holds(now) {
                 continue;

@@ -22,9 +22,11 @@ pub(super) async fn raise_version(node: &Node) {
         if node.state.cluster_version() == version::NEWEST {
             continue;
         }
-        // Learners count too, because they apply the log. One that joins later with an old program stops at the entry
-        // or the snapshot, and so never gets a vote.
+        // Collect the newest version that each other member supports, or `None` for one that is not reachable. Learners
+        // count too, because they apply the log. A learner that joins later with an old program stops when it meets the
+        // newer version, and so never gets a vote.
         let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.program_version)).collect();
+        // Add the version of this replica's own program.
         let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };
         if node.admit().is_err() {

@@ -17,8 +17,8 @@ const AGREEMENT_MS: u64 = 1_000;
 /// The longest time that a clock reading is assumed to travel. A reading that arrives later than this after a jump of
 /// our clock was taken after that jump.
 const TRAVEL_MAX: Duration = Duration::from_millis(200);
-/// How often [`ClusterClock::settle`] checks before it gives up. That takes about a second, in which several new
-/// readings should arrive.
+/// The maximum number of times that [`ClusterClock::settle`] checks the clock before it gives up. The checks take about
+/// a second in all, in which several new readings should arrive.
 const SETTLE_ATTEMPTS_MAX: usize = 100;
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -61,9 +61,11 @@ impl Readings {
             return false;
         };
         let ahead_ms = own.millis().cast_signed() - majority.millis().cast_signed();
-        // A clock that was wrong before can jump again.
+        // If the difference has changed by more than the tolerance, our clock has jumped again, so the doubt starts
+        // anew.
         self.overruled.take_if(|(before_ms, _)| before_ms.abs_diff(ahead_ms) > AGREEMENT_MS);
         let (_, since) = *self.overruled.get_or_insert((ahead_ms, now));
+        // A reading confirms the disagreement only if it was taken after the disagreement was first noticed.
         let is_confirmed = self.advanced(now).any(|(time, arrived)| arrived > since + TRAVEL_MAX && !agree(time, own));
         !is_confirmed
     }
@@ -114,6 +116,7 @@ impl ClusterClock {
     }
 }
 
+/// Whether two clock readings differ by at most `AGREEMENT_MS`.
 fn agree(one: Timestamp, other: Timestamp) -> bool {
     one.millis().abs_diff(other.millis()) <= AGREEMENT_MS
 }

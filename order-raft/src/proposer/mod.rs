@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
 use bazaar_shop::order::Decision;
 
-/// Most entries that are proposed but not applied yet.
+/// The maximum number of entries that are proposed but not applied yet. Further requests wait, and share an entry.
 const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 /// While this many items (trades, or lines of baskets) are proposed but not applied, only small requests are proposed.
 /// Two full entries keep the replicas busy. More would only delay other requests, heartbeats and health checks.
@@ -43,7 +43,7 @@ const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// A request with at most this many items is small, and may overtake larger ones that wait for room. The limit is so
 /// low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
-/// Most items (trades, or lines of baskets) that wait for an entry or a response.
+/// The maximum number of items (trades, or lines of baskets) in all requests that have not been answered yet.
 const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
@@ -108,6 +108,7 @@ pub struct Proposer {
     /// Items in `queue`, `proposed` and `applied` together.
     items: usize,
     leading: bool,
+    /// The highest log index whose requests may be answered, because no cache has older quantities.
     released: u64,
     next_proposal: ProposalKey,
 }
@@ -129,11 +130,11 @@ impl Proposer {
             ProposerEvent::Applied { proposal, index, decisions } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 if self.leading {
-                    // The outcome is final, but a cache may still show the old quantity, so the response must wait
-                    // (R5).
+                    // The outcome is final, but a cache may still show the old quantity. So keep the entry until it is
+                    // released, and answer only then (lease rule R5).
                     self.applied.insert(index, Applied { requests, decisions });
                 } else {
-                    // A replica that does not lead releases nothing.
+                    // A replica that does not lead releases no entries, so it answers "outcome unknown" at once.
                     self.give_up(requests, &mut effects);
                 }
             }
@@ -143,8 +144,9 @@ impl Proposer {
             }
             ProposerEvent::Released(index) => self.released = index,
             ProposerEvent::Leading(leading) => {
-                // Only a leader learns of releases, so the waiting entries could wait forever. Their senders retry with
-                // the same keys, and get the stored outcomes from whoever leads.
+                // Only a leader learns of releases, so the applied entries could wait forever. Answer their requests
+                // with "outcome unknown". The senders retry with the same keys, and get the stored outcomes from
+                // whoever leads.
                 self.leading = leading;
                 self.released = 0;
                 for (_, entry) in std::mem::take(&mut self.applied) {

@@ -25,7 +25,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Submission {
     pub operations: Vec<Operation>,
-    /// For logs and traces.
+    /// The id and trace of the HTTP request, for logs and traces; `None` if there is no such context.
     pub context: Option<RequestContext>,
     pub reply: oneshot::Sender<Result<Submitted, ApiError>>,
 }
@@ -50,7 +50,8 @@ struct ProposerTask {
     next_request: RequestKey,
 }
 
-/// Runs the proposer until `shutdown`.
+/// Takes requests from `submissions`, proposes them to Raft in batches, and answers each one when its log entry is
+/// applied and `gate` has released it. Runs until `shutdown`.
 pub async fn run(
     raft: OrderRaft,
     state: Arc<ReplicatedState>,
@@ -78,6 +79,7 @@ pub async fn run(
     task.step(ProposerEvent::Leading(term.is_some()));
     let mut stopping = pin!(shutdown.cancelled());
     loop {
+        // If an applied entry waits for its release, wake up when the next lease ends, because that may release it.
         let wake = match task.proposer.waits_for() {
             Some(_) => gate.next_change().map(|time| gate.instant(time)),
             None => None,
@@ -96,6 +98,7 @@ pub async fn run(
             () = sleep_until(wake) => {}
         }
         waiting.set(task.replies.len() as f64);
+        // After each event, tell the proposer how far the log is released, so that it answers the waiting requests.
         match task.proposer.waits_for() {
             Some(_) => task.step(ProposerEvent::Released(gate.released())),
             None => task.applied_at.clear(),
@@ -164,7 +167,7 @@ impl ProposerTask {
             contexts.extend(context);
             operations.extend(submitted);
         }
-        // Replicas take the time from the entry, so that they all store the same.
+        // The leader writes the time into the entry, so that all replicas store the same time for these operations.
         let time = self.clock.now();
         let command = LogCommand::encode(&Command { version: self.state.cluster_version(), time, operations });
         let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
@@ -194,6 +197,8 @@ impl ProposerTask {
         }));
     }
 
+    /// Sends `result` to the caller that waits for `request`, and forgets the request. Panics if it was answered
+    /// before.
     fn reply(&mut self, request: RequestKey, result: Result<Submitted, ApiError>) {
         // Sending fails if the caller has disconnected. That does not affect the log entry.
         let _ = self.replies.remove(&request).expect("each request is answered once").send(result);
