@@ -151,7 +151,7 @@ impl Access {
     /// A token that the user gave may travel without TLS within this machine. The token of the operator's bundle always
     /// needs TLS.
     pub(crate) fn must_protect_token(&self, url: &str) -> Result<()> {
-        // The user may not be aware of the bundle's token, so not even another program on this machine gets it.
+        // The user may not know that the bundle's token is sent, so that token needs TLS even within this machine.
         let is_unsafe = if self.has_bundle_token { !url.starts_with("https:") } else { is_exposed(url) };
         if is_unsafe && !self.token_over_http {
             let next = "use https, or allow it with --token-over-http";

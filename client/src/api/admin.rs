@@ -91,6 +91,7 @@ impl Replica {
     /// answer.
     pub async fn wait_applied(&self, index: u64) -> Result<()> {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        // `applied` is `None` before the first entry is applied, and `None` compares as less than any index.
         while self.health().await?.applied < Some(index) {
             if Instant::now() >= deadline {
                 bail!(CliError::new(
@@ -190,6 +191,7 @@ impl Replica {
 pub fn must_be_permitted<'a, T: 'a>(
     responses: impl IntoIterator<Item = &'a Result<T, Failure>>,
 ) -> Result<(), CliError> {
+    // `failures` is `None` if at least one response succeeded.
     let failures: Option<Vec<&Failure>> = responses.into_iter().map(|response| response.as_ref().err()).collect();
     match failures.into_iter().flatten().find(|failure| failure.is_denied()) {
         Some(failure) => Err(CliError::caused_by(failure, format!("cannot access the replicas: {failure}"))),

@@ -186,6 +186,7 @@ impl Frontend {
                 probes.push(async move { (index, send(request).await) });
             }
             while let Some((index, response)) = probes.next().await {
+                // A frontend that answers with an API error runs, but is not ready. Use it unless a ready one answers.
                 if matches!(response, Ok(_) | Err(Failure::Api(_))) {
                     current.store(index, Ordering::Relaxed);
                 }
@@ -243,6 +244,7 @@ impl Frontend {
         self.lookup_at(format!("{}/stocks/{}?consistency=stale", self.choose().await, url_encoded(name.as_str()))).await
     }
 
+    /// Sends a lookup to `url`. Returns the stock, and what the response headers say about the cache and staleness.
     async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
         let response = self.send(self.caller().get(url).timeout(READ_TIMEOUT)).await?;
         let cache = match response.header(headers::CACHE) {
@@ -306,7 +308,8 @@ impl Frontend {
             tokio::time::sleep(READ_TIMEOUT - CHOICE_TIMEOUT).await;
             let probe = send(self.caller().get(format!("{url}/livez")).timeout(CHOICE_TIMEOUT)).await;
             if probe.is_err() {
-                // A frontend that shuts down takes no connections, but still answers its open requests.
+                // A frontend that shuts down refuses the probe, but still answers its open requests. So give the
+                // response a little more time to arrive.
                 return tokio::time::sleep(CHOICE_TIMEOUT).await;
             }
         }
@@ -346,6 +349,7 @@ impl Frontend {
     /// token that is bound to one account.
     pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
         let token = self.get::<Data<Value>>("/token").await?.data;
+        // The frontend describes a caller without a token as a nameless token that may only read.
         let is_anonymous = token["name"].is_null() && token["scopes"] == json!(["read"]);
         Ok(!is_anonymous && token["account"].is_null())
     }
@@ -359,7 +363,7 @@ impl Frontend {
     /// Fails if the token does not permit trades. To find that out without trading, this posts an empty order: the
     /// frontend checks the permission before it looks at the body.
     pub async fn must_permit_trades(&self) -> Result<()> {
-        // Tokens need TLS.
+        // A cluster without TLS has no tokens, so everybody may trade and there is nothing to check.
         if !self.access.connector().is_on() {
             return Ok(());
         }
@@ -390,6 +394,7 @@ impl Frontend {
         limit: usize,
     ) -> Result<Vec<OrderView>, Failure> {
         let filter = parameter("&name", stock) + &parameter("&account", account);
+        // With `after`, the pages go forwards from that number. Without it, they go backwards from the newest order.
         let (order, bound) = if after.is_some() { ("", "&after") } else { ("&order=desc", "&before") };
         let mut found = Vec::new();
         let mut next = after;
@@ -404,19 +409,22 @@ impl Frontend {
                 found.sort_by_key(|order| order.number);
                 return Ok(found);
             }
-            // A page is short if the frontend has left orders out. Small pages would then take many requests.
+            // The page had too few orders, because the frontend left some out. More small pages could take many
+            // requests, so ask for the largest size from now on.
             size = PAGE_ORDERS_MAX;
         }
     }
 
     /// The number of the newest order that this client sees, or 0 if there is none.
     pub async fn newest_order(&self) -> Result<u64, Failure> {
+        // Ask for one order of any stock and any account. Without a lower bound, that is the newest order.
         Ok(self.find_orders(None, None, None, 1).await?.first().map_or(0, |order| order.number))
     }
 
     /// Reads the outcome of the request that had this idempotency key, with `GET /orders/by-key/{key}`.
     pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyOutcome, Failure> {
-        // URL parsers remove the path segments `.` and `..`. The frontend also accepts a key in quotes.
+        // URL parsers remove the path segments `.` and `..`, so these two keys are sent in quotes. The frontend accepts
+        // that form too.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
         self.get::<Data<KeyOutcome>>(&format!("/orders/by-key/{}", url_encoded(&key))).await.map(|body| body.data)
     }
@@ -452,6 +460,7 @@ impl Frontend {
         response.unwrap_or(Err(Failure::Timeout)).inspect_err(|failure| self.note_failure(failure))
     }
 
+    /// Sends a `GET` for `path` to the chosen frontend, and parses the JSON body of the response.
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let request = self.caller().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
         self.send(request).await?.json()
@@ -495,10 +504,12 @@ pub(super) struct BufferedResponse {
 }
 
 impl BufferedResponse {
+    /// The value of the response header `name`, or `None` if the header is missing or is not ASCII text.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
+    /// Parses the body as JSON. A body that does not fit `T` counts as a broken response.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid response: {error}")))
     }

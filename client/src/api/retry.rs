@@ -20,7 +20,7 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
     if !is_retryable(failure) {
         return None;
     }
-    // The value of `Retry-After`.
+    // Prefer the wait that the server asks for with `Retry-After`. Otherwise, double the wait with each attempt.
     let asked = if let Failure::Api(error) = failure { error.kind.retry_after_secs() } else { None };
     let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
     let wait = asked.map_or(grown, |seconds| Duration::from_secs(seconds.into())).min(WAIT_MAX);
@@ -31,6 +31,7 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
 pub fn is_retryable(failure: &Failure) -> bool {
     match (failure, failure.status()) {
         (Failure::Untrusted(_), _) => false,
+        // No HTTP status means that no usable response arrived, for example after a timeout or a lost connection.
         (_, None) => true,
         (_, Some(status)) => matches!(status, 429 | 502 | 503 | 504),
     }

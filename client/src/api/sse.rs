@@ -60,7 +60,7 @@ impl Parser {
             "data" if self.event.data.is_empty() => value.clone_into(&mut self.event.data),
             "data" => self.event.data = format!("{}\n{value}", self.event.data),
             "id" => self.event.id = Some(value.to_owned()),
-            // Ignores comments and `retry`.
+            // The client needs no other field, so comment lines and the field `retry` are ignored.
             _ => {}
         }
         None

@@ -17,7 +17,7 @@ pub(crate) fn parse<A: FromArgMatches>(tree: Command) -> A {
 /// Prints the help or the usage error that clap has produced, and exits. An error is printed as JSON if the user asked
 /// for JSON output.
 fn exit_with(error: &Error) -> ! {
-    // The standard library's message for text that is not a number.
+    // The standard library's message for text that is not a number is obscure, so replace it with advice.
     let message = error.to_string().replace("invalid digit found in string", "give a whole number");
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     match message.strip_prefix("error: ") {
@@ -33,6 +33,7 @@ fn exit_with(error: &Error) -> ! {
 /// Whether the user asked for JSON output, with `--output` among the `words` of the command line or with the
 /// environment `variable`. This searches the words by hand, because it is needed when clap has rejected them.
 fn wants_json(words: &[String], variable: Option<&str>) -> bool {
+    // Find the value of the last `--output VALUE` or `--output=VALUE`.
     let flag = words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix("--output")? {
         "" => words.get(at + 1).map(String::as_str),
         value => value.strip_prefix('='),
@@ -56,6 +57,7 @@ fn with_variable(arg: Arg, path: &[String]) -> Arg {
     let name: &'static str = variable(path, &arg).leak();
     let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
     let arg = arg.hide_env_values(true);
+    // For a flag without a value, let the variable say "off" with 0, false, no, off or an empty text.
     if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
 }
 

@@ -42,6 +42,7 @@ pub struct ManArgs {
     dir: Option<PathBuf>,
 }
 
+/// A completion script or a manual page, as a report. `name` is the shell, or the file name of the page.
 #[derive(Debug, Serialize)]
 struct Text {
     name: String,
@@ -54,6 +55,7 @@ impl Report for Text {
     }
 }
 
+/// The report of `bazaar man --dir`: the directory, and the file names of the pages that were written there.
 #[derive(Debug, Serialize)]
 struct Written {
     dir: PathBuf,

@@ -197,7 +197,8 @@ impl Cli {
     /// Creates the async runtime that suits the command.
     pub fn runtime(&self) -> io::Result<Runtime> {
         if matches!(self.command, Command::Bench(_) | Command::Workload(_) | Command::Sweep(_)) {
-            // `bench` has its own threads. The other two would measure how long their threads take to wake each other.
+            // These commands need only one thread. `bench` starts threads of its own. With several threads, the
+            // latencies of `workload` and `sweep` would include the time that one thread takes to wake another.
             Builder::new_current_thread().enable_all().build()
         } else {
             Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()
@@ -209,12 +210,14 @@ impl Cli {
 pub fn tree() -> clap::Command {
     let codes: Vec<String> = Exit::ALL.iter().map(|exit| format!("  {:>3}  {}", exit.code(), exit.meaning())).collect();
     let after = format!("{EXAMPLES}\n\nExit codes:\n{}", codes.join("\n"));
+    // The empty path stands for the top-level command, which has no subcommand name.
     let tree = arguments::with_variables(Cli::command(), &[]).after_help(after);
     let template = help_template(&tree);
     tree.help_template(template)
 }
 
-/// The layout of `bazaar --help`. clap itself lists all subcommands under one heading.
+/// Builds the layout of `bazaar --help`, with the subcommands under the headings in `GROUPS`. Without this layout, clap
+/// would list all subcommands under one heading.
 fn help_template(tree: &clap::Command) -> String {
     let header = tree.get_styles().get_header();
     let literal = tree.get_styles().get_literal();
@@ -234,6 +237,7 @@ pub fn main() -> ExitCode {
     let cli: Cli = arguments::parse(tree());
     let format = cli.global.output;
     let result = cli.runtime().context("cannot start the runtime").and_then(|runtime| runtime.block_on(run(cli)));
+    // Report the command's own error first, and then an error that occurred while writing the output, if any.
     let errors: Vec<anyhow::Error> = result.err().into_iter().chain(output::failure()).collect();
     errors.iter().for_each(|error| terminal::print_error(format, error));
     errors.first().map_or(Exit::Success, Exit::of).into()
@@ -260,6 +264,7 @@ async fn run(cli: Cli) -> Result<()> {
     result
 }
 
+/// Calls the function that implements `command`.
 async fn dispatch(context: Context, command: Command) -> Result<()> {
     match command {
         Command::Tour(args) => tour::run(&context, args).await,

@@ -156,6 +156,7 @@ struct FailoverReport {
 }
 
 impl Round {
+    /// The row of this round in the table of results. A step of the failover whose time is unknown appears as `-`.
     fn row(&self) -> ResultRow {
         let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
         ResultRow::default()
@@ -237,6 +238,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
     let experiment = Experiment { context, args: &args, guard, replicas, records };
     let rounds = async |stocks| experiment.guard.protect(experiment.run(stocks)).await;
+    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let report = args.stocks.run(context, Policy::Own, None, Duration::ZERO, rounds).await?;
     context.printer.print(&report);
     if let Some(folder) = &args.out {
@@ -272,7 +274,8 @@ impl Experiment<'_> {
             progress.set_message(format!("round {number} of {}", self.args.rounds));
             rounds.push(self.round(number, stocks.clone()).await?);
         }
-        // The clients have verified their orders after each round, but a later round could have lost them.
+        // The clients have verified their orders after each round, but a later round could have lost them. So check the
+        // recorded orders of all rounds again, together with all other data.
         progress.set_message("comparing all copies of the data");
         let comparison = CheckReport::new(check::rows(self.context, Some(&self.records), false).await?);
         progress.finish_and_clear();
@@ -352,8 +355,9 @@ impl Experiment<'_> {
         self.guard.inject(victim.id, fault).await.map(drop)
     }
 
-    /// Finds the replica other than the victim that now leads. Returns its id, and the times of the failover's steps
-    /// according to its events after `since`. Fails if no such replica leads.
+    /// Finds the leader during the fault, which is any replica other than `victim` that reports the role of leader.
+    /// Returns the leader's id and its milestones: the times at which it noticed the failure, was elected, and first
+    /// committed. These times come from the leader's Raft events after `since`. Fails if there is no such leader.
     async fn milestones(&self, victim: ReplicaId, since: UnixMs) -> Result<(ReplicaId, Milestones)> {
         for replica in self.replicas.iter().filter(|replica| replica.id != victim) {
             let Ok(health) = replica.health().await else { continue };

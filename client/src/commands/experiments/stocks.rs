@@ -160,7 +160,7 @@ impl StockArgs {
 
 /// The names of the `listed` stocks that an experiment can use. Fails if there are none.
 fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<StockName>> {
-    // The stocks of a concurrent experiment would disappear during this one.
+    // Leave out the stocks that another experiment has added, because it may remove them during this run.
     listed.retain(|stock| !is_own_stock(&stock.name));
     ensure!(!listed.is_empty(), "there are no stocks; add one with {}", advice::quoted("stocks add"));
     listed.retain(|stock| policy.can_use(stock));
@@ -179,6 +179,7 @@ fn is_own_stock(name: &StockName) -> bool {
 fn is_outage(error: &anyhow::Error) -> bool {
     let is_denied =
         |failure: &Failure| matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    // Only a failed request (a `Failure`) can be an outage. Other errors, such as a missing file, are local.
     error.downcast_ref().is_some_and(|failure| !is_denied(failure))
 }
 
@@ -192,7 +193,7 @@ async fn ask(context: &Context, count: usize) -> Result<()> {
         let agrees = terminal::confirm(&format!("This command {what}. Continue?")).await?;
         ensure!(agrees, CliError::new(Exit::Usage, format!("nothing was traded; {choices}")));
     } else {
-        // Scripts cannot reply, and rely on these commands to run without further flags.
+        // A script cannot answer a question, and must be able to run this command without further flags. So only warn.
         print_note(&format!("warning: this command {what}; {choices}"));
     }
     Ok(())
@@ -209,8 +210,8 @@ impl<'a> OwnStocks<'a> {
     /// Adds `count` stocks. If one of them cannot be added, removes the others and fails.
     async fn add(context: &'a Context, second_frontend: Option<&Frontend>, count: usize) -> Result<Self> {
         let config = context.cluster()?;
-        // The catalog's address comes from the configuration. If a URL belongs to another cluster, the stocks would be
-        // added to a cluster that the user did not mean.
+        // The catalog's address comes from the configuration, but the frontends' URLs may belong to another cluster.
+        // The stocks would then be added to a cluster that the user did not mean, so compare the cluster ids first.
         let replicas = Replica::all(&config, context.frontend.caller());
         let healths = join_all(replicas.iter().map(Replica::health)).await;
         must_be_permitted(&healths)?;

@@ -77,6 +77,7 @@ pub struct WorkloadArgs {
     pub stocks: StockArgs,
 }
 
+/// Parses the value of `--prob`, which must be a number from 0 to 1.
 fn parse_probability(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(probability) if (0.0..=1.0).contains(&probability) => Ok(probability),
@@ -106,6 +107,7 @@ pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
         Load::start(&context.frontend, plan).await?.finish(&mut signals).await
     };
     let policy = if args.prob > 0.0 { Policy::Ask } else { Policy::ReadOnly };
+    // `None` says that the workload uses no second frontend.
     let (report, signal) = args.stocks.run(context, policy, None, retry_budget, workload).await?;
     context.printer.print(&report);
     match report.complaint() {

@@ -54,10 +54,12 @@ pub struct Generator {
 }
 
 impl Generator {
+    /// Creates the generator for the connection with the number `connection`, which must be unique within the run.
     pub fn new(spec: Arc<LoadSpec>, connection: u64) -> Self {
         Self { key_prefix: format!("bench-{:016x}-{connection:x}", spec.run), spec, next: connection }
     }
 
+    /// Builds the next request of this connection, of the kind that the user chose with `--kind`.
     pub fn next_request(&mut self) -> Request<Bytes> {
         let index = self.next;
         self.next += 1;
@@ -101,12 +103,14 @@ impl Generator {
         self.post("/orders/batch", body + "]}")
     }
 
+    /// Builds a `GET` request for `path`, with the headers that every request of the benchmark carries.
     fn get(&self, path: String) -> Request<Bytes> {
         let mut request = Request::get(path).body(Bytes::new()).expect("the path is encoded");
         request.headers_mut().clone_from(&self.spec.headers);
         request
     }
 
+    /// Builds a `POST` request for `path` with a JSON body. It starts from a `GET`, which has the common headers.
     fn post(&self, path: &str, json: String) -> Request<Bytes> {
         let mut request = self.get(path.to_owned());
         *request.body_mut() = json.into();

@@ -166,6 +166,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     open_files::raise_limit(args.connections)?;
     let policy = if matches!(args.kind, Kind::Lookup | Kind::Order) { Policy::ReadOnly } else { Policy::OwnOrAsk };
     let bench = async |stocks| terminal::interruptible(measure(context, &args, stocks)).await;
+    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let report = args.stocks.run(context, policy, None, Duration::ZERO, bench).await?;
     context.printer.print(&report);
     ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
@@ -188,6 +189,7 @@ async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) ->
         let worker = Worker {
             target: Arc::clone(&target),
             spec: Arc::clone(&spec),
+            // The connections are dealt out in turn: with 2 threads, thread 0 gets the connections 0, 2, 4, and so on.
             connections: (thread..args.connections).step_by(threads as usize).collect(),
             schedule: args.rate.map(|rate_per_s| Schedule { begin, rate_per_s, thread, threads }),
             start,
@@ -234,6 +236,7 @@ async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stock
     Ok(LoadSpec { kind: args.kind, headers, stocks, orders, batch_size: args.batch_size, run: rand::random() })
 }
 
+/// Parses a value of `--header`, which has the form `NAME: VALUE`.
 fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue)> {
     let Some((name, value)) = text.split_once(':') else { bail!("expected 'NAME: VALUE'") };
     Ok((name.parse()?, value.trim_matches(' ').parse()?))

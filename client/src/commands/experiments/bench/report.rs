@@ -99,6 +99,7 @@ impl BenchReport {
         }
     }
 
+    /// The number of errors of all kinds during the measurement.
     pub fn errors_total(&self) -> u64 {
         self.errors.values().sum()
     }

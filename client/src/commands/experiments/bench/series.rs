@@ -44,6 +44,7 @@ pub struct Series {
 }
 
 impl Series {
+    /// Creates an empty series, in which a second is complete when `threads` threads have reported it.
     pub fn new(threads: u64) -> Self {
         Self { threads, ..Self::default() }
     }

@@ -35,6 +35,7 @@ impl Target {
         Ok(Self { authority: host_and_port(&parsed).to_owned(), host: host.to_owned(), address, connector })
     }
 
+    /// Opens a new connection to the frontend, with TLS if its URL begins with `https`.
     pub async fn connect(&self) -> Result<Connection, CallError> {
         Connection::open(&self.connector, &self.address, &self.host).await
     }

@@ -54,6 +54,7 @@ impl Worker {
         runtime.block_on(self.measure())
     }
 
+    /// Starts one client task per connection, and reports their results until the measurement ends or is interrupted.
     async fn measure(self) -> io::Result<()> {
         let pace = Rc::new(Pace::new(self.schedule)?);
         let stats = Rc::new(RefCell::new(RequestStats::default()));
@@ -69,7 +70,8 @@ impl Worker {
         }
         tokio::select! {
             () = self.report(&stats) => {}
-            // The command was interrupted, and the process cannot exit before this thread ends.
+            // The main thread has dropped the receiver, because the command was interrupted. Stop at once, since the
+            // process cannot exit before this thread ends.
             () = self.sender.closed() => {}
         }
         Ok(())
@@ -107,6 +109,8 @@ struct BenchClient {
 }
 
 impl Client for BenchClient {
+    /// Opens a connection if the client has none, and counts each failed attempt as an error. Always returns true,
+    /// because a benchmark client never runs out of turns.
     async fn get_ready(&mut self) -> bool {
         while self.connection.is_none() {
             match self.target.connect().await {
@@ -120,6 +124,7 @@ impl Client for BenchClient {
         true
     }
 
+    /// Sends one request, and records its latency from the time `due`. Returns whether the request fully succeeded.
     async fn take_turn(&mut self, due: Instant) -> bool {
         let mut connection = self.connection.take().expect("get_ready has opened a connection");
         let result = connection.exchange(self.generator.next_request()).await;
@@ -132,6 +137,7 @@ impl Client for BenchClient {
                 return false;
             }
         };
+        // Keep the connection for the next turn, unless the server has announced that it closes the connection.
         if response.headers().get(CONNECTION).is_none_or(|value| value != "close") {
             self.connection = Some(connection);
         }

@@ -159,6 +159,7 @@ async fn measure(
     let mut points = BTreeMap::new();
     for (cache, frontend) in &frontends {
         progress.set_message(format!("warming up, {}", cache.name()));
+        // The warm-up trades after 50 % of its lookups, with the seed 0. Its results are discarded.
         run_load(frontend, *cache, plan(WARM_UP_LOOKUPS * args.clients, 50, 0), &mut signals).await?;
         points.extend(args.probs.iter().map(|percent| ((*percent, *cache), Measurements::default())));
     }
@@ -184,7 +185,7 @@ async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut S
     let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));
     if let Some(complaint) = report.complaint() {
-        // The report has the details, and the keys of undecided trades.
+        // Print the report, without colour, because it has the details and the keys of trades with an unknown outcome.
         print_note(&report.to_text(false));
         bail!(complaint);
     }

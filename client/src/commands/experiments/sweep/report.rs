@@ -29,6 +29,7 @@ pub enum Cache {
 }
 
 impl Cache {
+    /// The label of this setting in tables and charts.
     pub fn name(self) -> &'static str {
         match self {
             Self::On => "cache on",
@@ -78,12 +79,13 @@ impl Measurements {
     /// Adds the results of one repeat.
     pub(super) fn add(&mut self, report: &LoadReport) {
         let hits = report.cache.hit as f64 / report.lookup.count.max(1) as f64;
+        // Convert the share to a percentage with one decimal place.
         self.hits_percent.push((hits * 1_000.0).round() / 10.0);
         self.run_ms.push((report.elapsed_s * 1_000.0).round());
         for request in Request::ALL {
             let stats = report.stats(request);
             self.retries += stats.retries;
-            // A repeat without such requests would count as a latency of 0.
+            // Skip a repeat that sent no request of this type, because it would count as a latency of 0.
             if stats.count > 0 {
                 self.latencies.entry(request).or_default().push((stats.count, stats.latencies.summary()));
             }

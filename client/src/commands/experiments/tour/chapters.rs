@@ -122,7 +122,8 @@ impl Tour<'_> {
         self.console.chapter("3 of 7: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
         let term = self.leader().await?.term;
-        // Orders are never deleted, and it can take a user minutes to kill the leader.
+        // Without a guard, the user kills the leader by hand, which can take minutes. Slow the clients down in that
+        // case, because every order that they make stays for ever.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
         let mut clients = Load::start(&self.context.frontend, plan).await?;

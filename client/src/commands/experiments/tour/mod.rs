@@ -159,6 +159,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
         tour.console.text("== Results");
         Ok(tour.promises)
     };
+    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let promises = args.stocks.run(context, Policy::Own, None, Duration::ZERO, tour).await?;
     let ok = promises.iter().all(|row| row.passed);
     context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64() });
@@ -166,6 +167,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     Ok(())
 }
 
+/// The result of a tour: one row for each promise that it has checked.
 #[derive(Debug, Serialize)]
 struct TourReport {
     promises: Vec<Row>,
@@ -300,12 +302,14 @@ impl Tour<'_> {
         .await;
     }
 
+    /// Finds the client for replica `id`. Fails if the configuration has no such replica.
     fn replica(&self, id: ReplicaId) -> Result<&Replica> {
         self.replicas.iter().find(|replica| replica.id == id).with_context(|| format!("unknown replica {id}"))
     }
 
     /// Kills a replica and prints the command for that. If the tour cannot kill the replica, it asks the user to.
     async fn kill(&self, id: ReplicaId) -> Result<()> {
+        // Without a guard, ask the user to kill the replica. `false` means that the replica should stop running.
         let Some(guard) = &self.guard else { return self.wait_for_user(id, false).await };
         self.console.command(&command_line(Verb::Kill, Name::Replica(id)));
         self.console.output(&guard.inject(id, Verb::Kill).await?);
@@ -315,6 +319,7 @@ impl Tour<'_> {
     /// Restarts a killed replica and prints the command for that. If the tour cannot start the replica, it asks the
     /// user to.
     async fn restart(&self, id: ReplicaId) -> Result<()> {
+        // Without a guard, ask the user to start the replica. `true` means that the replica should run.
         let Some(guard) = &self.guard else { return self.wait_for_user(id, true).await };
         self.console.command(&command_line(Verb::Restart, Name::Replica(id)));
         self.console.output(&guard.restore(id).await?);
@@ -324,7 +329,8 @@ impl Tour<'_> {
     /// Asks the user to start a replica if `should_run` is true, and to kill it otherwise. Waits until a health check
     /// shows that the user has done so, and fails after [`USER_TIMEOUT`].
     async fn wait_for_user(&self, id: ReplicaId, should_run: bool) -> Result<()> {
-        // systemd would restart a killed process at once.
+        // Choose the verb for each tool. With systemd the user must use `stop`, because systemd would restart a killed
+        // process at once.
         let (compose, systemd) = if should_run { ("start", "start") } else { ("kill", "stop") };
         self.console.text(&format!(
             "Now {compose} replica {id} in another terminal. With Docker Compose:\n\

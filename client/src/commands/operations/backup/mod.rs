@@ -91,6 +91,7 @@ enum BackupCommand {
     },
 }
 
+/// The report of `bazaar backup`, which describes a verified backup file.
 #[derive(Debug, Serialize)]
 struct BackupReport {
     file: PathBuf,

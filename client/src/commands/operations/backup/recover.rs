@@ -35,6 +35,7 @@ pub struct RecoverArgs {
     data: PathBuf,
 }
 
+/// The report of `bazaar recover`: what was recovered into the directory `data`, and how to start the new cluster.
 #[derive(Debug, Serialize)]
 struct RecoverReport {
     data: PathBuf,

@@ -27,6 +27,7 @@ pub struct RestoreArgs {
     data: PathBuf,
 }
 
+/// The report of `bazaar restore`: what was restored into the directory `data`, and how to start the new cluster.
 #[derive(Debug, Serialize)]
 struct RestoreReport {
     data: PathBuf,

@@ -47,6 +47,7 @@ impl<R> WhileRoom<R> {
 }
 
 impl<R: Read> Read for WhileRoom<R> {
+    /// Reads the next bytes of the download. Fails if the disk no longer has the free space that a replica needs.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !has_room_for_replica(&self.folder, self.bytes) {
             let text = format!(
@@ -66,6 +67,7 @@ fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     let mut others = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
         let entry = entry?;
+        // Replace each digit with 0, so that the name of every backup becomes equal to `PATTERN`.
         let pattern = entry.file_name().to_string_lossy().replace(|letter: char| letter.is_ascii_digit(), "0");
         if pattern == PATTERN && entry.path() != new {
             others.push(entry.path());
@@ -87,6 +89,7 @@ pub(super) async fn prune(
     keep: NonZeroUsize,
     supersedes: impl AsyncFn(&Path) -> bool,
 ) -> Result<usize> {
+    // The new backup counts as the first one that is kept.
     let mut kept = 1;
     let mut unrelated = 0;
     for old in others(folder, new)? {

@@ -45,7 +45,7 @@ const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The most chunks that may wait between the download and the thread that verifies them.
+/// The maximum number of chunks that may wait between the download and the thread that verifies them.
 const CHUNKS_WAITING_MAX: usize = 16;
 /// File mode of a backup. It holds every order, so only its owner may read it.
 const PRIVATE: u32 = 0o600;
@@ -68,6 +68,7 @@ pub(super) async fn take(
     receive(response, write).await.with_context(|| format!("the backup from replica {id} failed"))
 }
 
+/// Asks replica `id` for a backup. Returns the response, whose body is the backup and has not been read yet.
 async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Result<Response> {
     let response = Replica::new(configured(config, id)?, caller).backup().await;
     response.with_context(|| format!("cannot get a backup from replica {id}"))
@@ -81,6 +82,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
     loop {
         let responses = join_all(replicas.iter().map(Replica::health)).await;
         must_be_permitted(&responses)?;
+        // Prepare the error for the case that no replica is ready. If a replica refuses, its error replaces this one.
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
                 format!("no replica answers ({failure}); see {}", advice::quoted("status"))
@@ -120,6 +122,8 @@ async fn receive(
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     let writing = spawn_blocking(move || write(ChunkReader { receiver, current: Bytes::new() }));
     loop {
+        // The outer result says whether the timeout has passed, and the inner one whether the connection has failed. A
+        // chunk of `None` is the end of the response.
         let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
             Ok(Ok(Some(chunk))) => Ok(chunk),
             Ok(Ok(None)) => break,
@@ -127,12 +131,13 @@ async fn receive(
             Err(_) => Err(io::Error::other(format!("received nothing for {} s", SILENCE_MAX.as_secs()))),
         };
         let is_last = chunk.is_err();
-        // The writer stops at the first error, which it returns below.
+        // Sending fails if the writer has stopped because of an error. That error is returned after the loop.
         let sent = sender.send(chunk).await;
         if sent.is_err() || is_last {
             break;
         }
     }
+    // Dropping the sender tells the writer that the download has ended.
     drop(sender);
     writing.await?
 }
@@ -144,6 +149,8 @@ pub(super) struct ChunkReader {
 }
 
 impl Read for ChunkReader {
+    /// Copies bytes from the current chunk, and blocks for the next chunk if none are left. Returns 0 at the end of the
+    /// download.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
             let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
@@ -174,7 +181,8 @@ impl<R: Read> Read for Tee<'_, R> {
 /// Copies a backup to `output`, and verifies its checksums on the way. Blocks.
 fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
     read_archive(Tee { input, output }, &mut NullSink).map_err(|error| match error {
-        // No file is read here. The error says whether receiving or writing failed.
+        // "Unreadable" would mislead, because no file is read here. Return the inner error, which says whether
+        // receiving or writing failed.
         ArchiveError::Unreadable(error) => error.into(),
         error => error.into(),
     })
@@ -197,6 +205,7 @@ pub(super) struct DraftFile {
     partial: PathBuf,
     file: PathBuf,
     output: File,
+    /// Whether the file is complete and has its final name, so that dropping the draft must not delete anything.
     is_kept: bool,
 }
 
@@ -215,13 +224,15 @@ impl DraftFile {
     /// is writing to `partial`.
     pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
         let shown = partial.display();
-        // Overwrites the rest of an interrupted backup, but not one that is being written.
+        // Another command may be writing to this file, so do not truncate the file before the lock is taken. What an
+        // interrupted backup has left is discarded below.
         let output = File::options().create(true).write(true).truncate(false).mode(PRIVATE).open(&partial);
         let output = output.with_context(|| format!("cannot write {shown}"))?;
         match output.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("another backup is being written to {shown}"),
-            // Some network file systems have no locks. Two backups must still not write into one file.
+            // Some network file systems have no locks. Two backups must still not write into one file, so use a file
+            // with a random name.
             Err(TryLockError::Error(_)) => {
                 let _ = fs::remove_file(&partial);
                 let own = partial.with_extension(format!("{:08x}.partial", rand::random::<u32>()));
@@ -230,7 +241,7 @@ impl DraftFile {
                 return Ok(Self { partial: own, file: file.to_owned(), output, is_kept: false });
             }
         }
-        // An existing file may have another mode.
+        // The mode above applies only to a new file, so set the permissions in case the file already existed.
         output
             .set_permissions(Permissions::from_mode(PRIVATE))
             .with_context(|| format!("cannot set the permissions of {shown}"))?;
@@ -247,6 +258,7 @@ impl DraftFile {
         fs::rename(&self.partial, &self.file)
             .with_context(|| format!("cannot rename {} to {shown}", self.partial.display()))?;
         self.is_kept = true;
+        // Sync the directory too, so that the new name survives a power failure.
         let folder = self.file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder).and_then(|folder| folder.sync_all()).with_context(|| format!("cannot sync {shown}"))?;
         Ok(verified)
@@ -254,14 +266,16 @@ impl DraftFile {
 }
 
 impl Drop for DraftFile {
+    /// Deletes the partial file, unless the backup was completed.
     fn drop(&mut self) {
         if !self.is_kept {
-            // The error that was returned matters more than this one.
+            // Ignore a failed deletion. The caller already reports why the backup is incomplete, which matters more.
             let _ = fs::remove_file(&self.partial);
         }
     }
 }
 
+/// Fails if something exists at the path `file`, even a broken symbolic link.
 fn must_not_exist(file: &Path) -> Result<()> {
     if file.symlink_metadata().is_ok() {
         bail!("{} already exists; choose another file", file.display());

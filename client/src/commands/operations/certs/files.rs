@@ -19,14 +19,17 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
+    /// A file that only its owner may read, such as a private key.
     pub(crate) fn secret(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o600 }
     }
 
+    /// A file that everybody may read, such as a certificate.
     pub(crate) fn public(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o644 }
     }
 
+    /// A file that everybody may read and execute.
     pub(crate) fn script(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o755 }
     }
@@ -78,14 +81,14 @@ pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
 
 /// Creates or replaces files. Writes all of them to temporary files before it replaces the first.
 pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
-    // Keeps symbolic links, and replaces the files that they point to.
+    // Resolve symbolic links, so that a link stays and the file that it points to is replaced.
     let targets: Vec<PathBuf> =
         files.iter().map(|file| file.path.canonicalize().unwrap_or_else(|_| file.path.clone())).collect();
     if let Some(target) = targets.iter().find(|target| target.is_dir()) {
         bail!("{} is a directory", target.display());
     }
     let drafts: Vec<PathBuf> = targets.iter().map(|target| target.with_added_extension("new")).collect();
-    // An interrupted run may have left some.
+    // An interrupted run may have left temporary files. Delete them, because `write_to` refuses an existing file.
     remove(drafts.iter().map(PathBuf::as_path));
     let written = files.iter().zip(&drafts).try_for_each(|(file, draft)| {
         file.write_to(draft)?;
@@ -103,11 +106,13 @@ pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
 /// a renewal by root, the services could no longer read their keys.
 fn keep_readers(file: &NewFile, draft: &Path) -> Result<()> {
     let Ok(old) = file.path.metadata() else { return Ok(()) };
-    // Only root can give a file away. For another owner or group, the old permissions could be too wide.
+    // Only root can give a file away. If that fails, keep the draft's own permissions, because the old ones could give
+    // access to the wrong owner or group.
     if chown(draft, Some(old.uid()), Some(old.gid())).is_err() {
         return Ok(());
     }
-    // A key may be shared with its group, but a new one must not inherit the mistake of being readable by all.
+    // Keep the old permissions, but allow no more than the file's default mode plus reading by the group (0o040). So a
+    // new key does not inherit the mistake of being readable by all.
     let permissions = fs::Permissions::from_mode(old.mode() & (file.mode | 0o040));
     fs::set_permissions(draft, permissions).with_context(|| format!("cannot write {}", draft.display()))
 }

@@ -57,6 +57,7 @@ impl Issuer {
         Ok(issuer)
     }
 
+    /// Creates the authority that has this private key, with the name and the settings that all our authorities share.
     fn of(key: KeyPair) -> Result<Self> {
         let mut params = params(NAME, Vec::new(), AUTHORITY_DAYS)?;
         // The authority cannot sign other authorities.
@@ -71,10 +72,12 @@ impl Issuer {
             .is_ok_and(|(_, parsed)| parsed.public_key().subject_public_key.data == self.key.public_key_raw())
     }
 
+    /// The private key of the authority, in PEM format.
     pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
+    /// Creates a self-signed certificate of the authority, in PEM format.
     pub(crate) fn certificate_pem(&self) -> Result<String> {
         Ok(self.params.self_signed(&self.key).context("cannot sign the authority's certificate")?.pem())
     }
@@ -120,6 +123,7 @@ pub(crate) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
     names_of(certificate.contents()).with_context(|| format!("invalid certificate {shown}"))
 }
 
+/// The host names and IP addresses for which a certificate in DER format is valid (its subject alternative names).
 fn names_of(certificate: &[u8]) -> Result<BTreeSet<String>> {
     let (_, parsed) = parse_x509_certificate(certificate)?;
     let Some(names) = parsed.subject_alternative_name()? else { return Ok(BTreeSet::new()) };

@@ -158,6 +158,7 @@ impl Subject {
     }
 }
 
+/// Runs `bazaar certs`: creates, renews or lists the certificates, or takes one step of replacing the authority.
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
         CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
@@ -183,7 +184,8 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
 
 /// Gives every process of the configuration a new certificate. Creates the authority if `dir` has none.
 pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
-    // The listener of a frontend on all addresses names no host, and is reached through loopback.
+    // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
+    // loopback, so make the certificates valid for the loopback names too.
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
     let args = IssueArgs { folder: FolderArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
     if dir.join(AUTHORITY_KEY).exists() {
@@ -224,6 +226,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     ];
     let files: Vec<NewFile> = authority.into_iter().chain(issue_all(&issuer, dir, &subjects, args.days)?).collect();
     files::create(dir, &files)?;
+    // `true` makes the report say that the authority is new.
     Ok(Issued::new(dir, &subjects, true))
 }
 
@@ -245,9 +248,12 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
         subject.keep_hosts(&certificate_of(dir, subject.identity))?;
     }
     files::replace(&issue_all(&Issuer::trusted_by(&pem, &dir.join(AUTHORITY))?, dir, &subjects, args.days)?)?;
+    // `false` makes the report say that the authority is unchanged.
     Ok(Issued::new(dir, &subjects, false))
 }
 
+/// Creates a key and a certificate for each subject, valid for `days` days. Returns them as files for the directory
+/// `dir`, without writing them.
 fn issue_all(issuer: &Issuer, dir: &Path, subjects: &[Subject], days: u32) -> Result<Vec<NewFile>> {
     let mut files = Vec::with_capacity(2 * subjects.len());
     for subject in subjects {
@@ -258,6 +264,7 @@ fn issue_all(issuer: &Issuer, dir: &Path, subjects: &[Subject], days: u32) -> Re
     Ok(files)
 }
 
+/// The path of the certificate of `identity` in the directory `dir`.
 fn certificate_of(dir: &Path, identity: Identity) -> PathBuf {
     dir.join(format!("{identity}.pem"))
 }
@@ -298,6 +305,7 @@ struct Issued {
 }
 
 impl Issued {
+    /// Creates the report on the certificates of `subjects`. `is_new` says whether the authority was created too.
     fn new(dir: &Path, subjects: &[Subject], is_new: bool) -> Self {
         let processes = subjects.iter().map(|subject| subject.identity.to_string()).collect();
         Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), processes, is_new }

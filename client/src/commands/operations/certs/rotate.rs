@@ -28,10 +28,12 @@ impl Step {
     /// After [`Self::Sign`], the caller must issue the new certificates and then call [`Self::finish`].
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
         let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
+        // The file `next_key` holds the new authority's key, from the step `trust` until the step `sign` is complete.
         let next_key = key.with_extension("next.key");
         let certificates = pem::parse_many(read(trusted)?)?;
         let certificate_of =
             |issuer: &Issuer| certificates.iter().find(|certificate| issuer.owns(certificate.contents()));
+        // `trust` replaces the file of trusted CA certificates with the given text.
         let trust = |text| files::replace(&[NewFile::public(trusted.to_owned(), text)]);
         match self {
             Self::Trust => {
@@ -50,6 +52,7 @@ impl Step {
                 );
                 files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
             }
+            // Without `next_key`, signing is either a repetition, or comes too early because only one authority exists.
             Self::Sign => ensure!(certificates.len() > 1, "there is no new authority; begin with the step 'trust'"),
             Self::Retire if next_key.exists() => bail!("the old authority is still in use; run the step 'sign' first"),
             Self::Retire => {
