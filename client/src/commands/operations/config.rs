@@ -38,6 +38,7 @@ enum ConfigCommand {
     },
 }
 
+/// The report of `bazaar config check`: the valid file, and the addresses on which the checked processes would listen.
 #[derive(Debug, Serialize)]
 struct ConfigReport {
     config: PathBuf,
@@ -65,10 +66,12 @@ impl Report for ConfigReport {
 pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
     let ConfigCommand::Check { mut names } = args.command;
     let config = context.cluster()?;
+    // Read `operator.toml` only to validate it.
     OperatorConfig::beside(&context.config_path())?;
     let mut skipped = Vec::new();
     if names.is_empty() {
         skipped = on_other_machines(&config, &context.config_path());
+        // Check all processes of the configuration, with one frontend.
         names = processes(&config, 1);
         names.retain(|name| !skipped.contains(name));
     }
@@ -88,6 +91,7 @@ fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
     let (here, elsewhere): (Vec<Name>, Vec<Name>) =
         processes(config, 1).into_iter().partition(|name| has_certificate(&name.to_string()));
     let is_one_machine = config.replicas.iter().all(|replica| replica.service.host() == config.catalog.service.host());
+    // This is the operator's machine if it has the operator's certificate, but none of a server.
     let is_operator = here.is_empty() && has_certificate("operator");
     // If all processes share one machine, or no certificate is found at all, a missing certificate is a mistake. Then
     // no process is skipped, so that the check reports it.

@@ -101,6 +101,7 @@ impl Report for Members {
     }
 }
 
+/// The report of a change of the members: a sentence that says what was done, and the members afterwards.
 #[derive(Debug, Serialize)]
 struct Changed {
     done: String,
@@ -166,7 +167,8 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// majority without it, and the user may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // This fails at once if no replica answers or access is denied. The next request would wait for a leader.
+    // List the members only to fail at once if no replica answers or access is denied. The next request would first
+    // wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
         bail!(CliError::new(
@@ -185,6 +187,7 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// Reads the configuration, and creates a client for each of its replicas.
     fn new(context: &Context) -> Result<Self> {
         let config = context.cluster()?;
         let replicas = Replica::all(&config, context.frontend.caller());
@@ -201,7 +204,7 @@ impl Cluster {
         let responses = join_all(self.replicas.iter().map(Replica::members)).await;
         must_be_permitted(&responses)?;
         if let Some(members) = responses.into_iter().flatten().next() {
-            // The replica still names the last leader that it knew.
+            // This replica names the last leader that it knew, but no leader has answered. So show no leader.
             return Ok(Members { leader: None, ..members });
         }
         bail!(CliError::new(Exit::Unavailable, format!("no replica answers; see {}", advice::quoted("status"))))
@@ -287,6 +290,8 @@ impl Cluster {
         let mut blocked_since = None;
         loop {
             let members = self.current().await?;
+            // During a replacement, the old voter has the same id, so look only for the learner. The wait is over if
+            // there is no learner any more, or if its lag is known and small.
             let newest = members.iter().rfind(|member| member.id == id && !member.voter);
             let Some(learner) = newest.filter(|learner| learner.lag.is_none_or(|lag| lag > LAG_ENTRIES_MAX)) else {
                 return Ok(());

@@ -37,10 +37,11 @@ pub struct ReadyArgs {
     live: bool,
 }
 
+/// The report of `bazaar ready`. It is printed only if the process at `url` has passed the check.
 #[derive(Debug, Serialize)]
 struct ReadyReport {
     url: String,
-    /// `None` with `--live`, which does not check it.
+    /// `Some(true)` if the process is ready, and `None` with `--live`, which does not check readiness.
     ready: Option<bool>,
 }
 
@@ -50,7 +51,7 @@ impl Report for ReadyReport {
     }
 }
 
-/// Runs `bazaar ready`.
+/// Runs `bazaar ready`. Fails if the process is not ready, or with `--live` not responding, within `--wait-s`.
 pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     let process = match &args.process {
         Some(url) if !is_http(url) => {
@@ -61,6 +62,7 @@ pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     };
     let goal = if args.live { Goal::Live } else { Goal::Ready };
     wait(context, &process, goal, Duration::from_secs(args.wait_s)).await?;
+    // The check has passed, so `ready` is true. With `--live`, readiness was not checked and is left empty.
     context.printer.print(&ReadyReport { url: process.url().to_owned(), ready: (!args.live).then_some(true) });
     Ok(())
 }

@@ -49,6 +49,7 @@ pub struct NewArgs {
     pub days: Option<u32>,
 }
 
+/// Parses the name of a token. The name is also the scope of that token's idempotency keys.
 fn parse_name(text: &str) -> Result<KeyScope, String> {
     KeyScope::new(text).map_err(|error| error.to_string())
 }
@@ -57,6 +58,7 @@ fn parse_name(text: &str) -> Result<KeyScope, String> {
 pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
     let TokensAction::New(args) = &args.action;
     let made = made(args);
+    // Parse the entry as the servers will, so that an invalid entry is never printed.
     Tokens::parse(&made.entry)?;
     context.printer.print(&made);
     Ok(())
@@ -78,7 +80,8 @@ pub(super) fn made(args: &NewArgs) -> Made {
     let mut entry =
         format!("[[token]]\nname = \"{}\"\nhash = \"{}\"\nscopes = [{}]\n", args.name, hash(&token), scopes.join(", "));
     if let Some(account) = &args.account {
-        // JSON and TOML escape visible ASCII in the same way.
+        // Quote the account as a JSON string. That is valid TOML too, because both escape visible ASCII in the same
+        // way.
         entry += &format!("account = {}\n", serde_json::json!(account));
     }
     if let Some(days) = args.days {

@@ -211,6 +211,7 @@ pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
 /// Runs `bazaar basket new`: trades the lines at once, or with `--hold-seconds` reserves them.
 async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let NewArgs { words, file, hold_seconds, account, reference, key } = args;
+    // `numbers` has the line number of each line in the user's input, for error messages.
     let (numbers, lines) = read_lines(&words, file)?;
     let change = Change::new(key);
     let body = BasketBody { lines, account, reference, hold_seconds };
@@ -223,6 +224,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
 async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     let ChangeArgs { basket: SettleArgs { id, key }, words, file, hold_seconds } = args;
     let has_lines = file.is_some() || !words.is_empty();
+    // `numbers` has the line number of each line in the user's input, for error messages.
     let (numbers, lines) = read_lines(&words, file)?;
     let change = Change::new(key);
     let body = BasketChangeBody { lines: has_lines.then(|| lines.clone()), hold_seconds };
@@ -235,14 +237,20 @@ async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
 /// Runs `bazaar basket return`: returns some or all lines of a confirmed basket.
 async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let ReturnArgs { basket: SettleArgs { id, key }, lines, no_restock } = args;
+    // `Change` holds the idempotency key, and names that key in the error if the outcome is unknown.
     let change = Change::new(key);
+    // A request without `lines` returns all that is left of the basket.
     let lines = Some(lines).filter(|lines| !lines.is_empty());
+    // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
     let request = context.frontend.on_basket::<BasketReturn>(&change.key, id, "returns", &body);
     let sent = change.send_to_frontend(context, request).await;
+    // `name_lines` prints why each line was rejected. Its two lists are empty, because a return names lines only by
+    // their index, so there are no line numbers or stock names to add.
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
+/// Turns a value that has failed validation into a usage error with the same message.
 fn usage(InvalidValue(message): InvalidValue) -> CliError {
     CliError::new(Exit::Usage, message)
 }
@@ -282,6 +290,7 @@ fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Ve
 /// Parses the lines of a basket, skipping blank ones. Returns two lists of equal length: the line numbers in the text,
 /// counted from 1, and the parsed lines.
 fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
+    // Some editors begin a file with a byte order mark (U+FEFF), which is skipped.
     let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
         Ok(line) => Ok((number, line)),
@@ -295,6 +304,7 @@ fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
 fn parse_line(line: &str) -> Result<LineBody> {
     let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
     let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
+    // The amount has the form `QUANTITY[=PRICE][@LIMIT_PRICE]`. Split it at `@` first, and then at `=`.
     let mut limited = amount.splitn(2, '@');
     let mut priced = limited.next().unwrap_or_default().splitn(2, '=');
     Ok(LineBody {
@@ -306,6 +316,7 @@ fn parse_line(line: &str) -> Result<LineBody> {
     })
 }
 
+/// Parses the value of `--total`, an amount of money such as `31.98`.
 fn parse_total(text: &str) -> Result<Total, &'static str> {
     serde_json::from_str(text).map_err(|_| "expected an amount with at most two decimals, such as 31.98")
 }
@@ -315,6 +326,7 @@ async fn settle(context: &Context, action: &str, args: SettleArgs, body: &impl S
     let change = Change::new(args.key);
     let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, body);
     let sent = change.send_to_frontend(context, request).await;
+    // The two lists are empty, because this request has no lines whose numbers or stocks the error could name.
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
@@ -367,9 +379,11 @@ impl Report for BasketView {
     }
 }
 
+/// The report of `bazaar basket holds`.
 #[derive(Serialize)]
 struct HoldsReport {
     holds: Vec<BasketView>,
+    /// The value of `--after` that continues the list, or `None` if the list is complete.
     next_after: Option<u64>,
 }
 
@@ -398,6 +412,7 @@ async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
     Ok(())
 }
 
+/// The report of `bazaar basket holds --cancel`: the number of holds that were cancelled.
 #[derive(Serialize)]
 struct CancelReport {
     cancelled: u64,

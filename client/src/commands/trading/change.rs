@@ -41,7 +41,8 @@ impl Change {
         request: impl Future<Output = Result<T, Failure>>,
         explain: fn(&str, &Failure) -> String,
     ) -> Result<T, CliError> {
-        // The note has the key, because a command that hangs may be killed without a chance to print it.
+        // Put the key into the note about the wait, because a command that hangs may be killed before it prints an
+        // error.
         let awaited = format!("a response from {url} (key {})", self.key);
         tokio::select! {
             biased;
@@ -101,7 +102,8 @@ impl Change {
 
     /// An error that says `what` has happened, and how to retry with the same key.
     fn error(&self, exit: Exit, what: &str) -> CliError {
-        // Pasted into a shell, this must be the same key, and must not look like a flag.
+        // Quote the key so that a shell reads it unchanged. A key that begins with `-` follows `=`, so that it is not
+        // taken for a flag.
         let key = self.key.as_str().replace('\'', r"'\''");
         let separator = if key.starts_with('-') { '=' } else { ' ' };
         let mut error = CliError::new(exit, format!("{what}; retry safely with --key{separator}'{key}'"));

@@ -37,6 +37,7 @@ pub struct QueryArgs {
     pub stale: bool,
 }
 
+/// The report of `bazaar query`: the stock from the last lookup, and statistics over all lookups.
 #[derive(Debug, Serialize)]
 struct QueryReport {
     stock: StockView,

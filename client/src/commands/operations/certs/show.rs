@@ -54,11 +54,13 @@ pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
     Ok(CertificateReport { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })
 }
 
+/// Reads when the certificate in `file` expires, and counts the whole days that are left at the time `now`.
 fn row(file: &Path, now: SystemTime) -> Result<CertificateRow> {
     let not_after = expiry::of_file(file)?;
     let days = |span: Duration| i64::try_from(span.as_secs() / DAY.as_secs()).unwrap_or(i64::MAX);
     let days_left = match not_after.duration_since(now) {
         Ok(left) => days(left),
+        // Subtract 1, so that a certificate that expired less than a day ago already has a negative number.
         Err(over) => -1 - days(over.duration()),
     };
     let not_after_unix_s = not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -20,16 +20,23 @@ const PROBLEMS_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub struct OrderAudit {
     last_number: u64,
+    /// The basket to which the last order belongs, if any.
     last_basket: Option<u64>,
     /// The key of the last order and the number of the buy that it returns, if it is a return.
     last_return: Option<(IdempotencyKey, u64)>,
     highest_versions: BTreeMap<StockName, u64>,
     keys: KeySet,
+    /// The acknowledged orders that the audit has not come across yet.
     records: Records,
+    /// The number of acknowledged orders at the start of the audit.
     records_count: usize,
+    /// Descriptions of the places where order numbers are not consecutive.
     gaps: Vec<String>,
+    /// Descriptions of the orders that have the key of an earlier order.
     doubles: Vec<String>,
+    /// Descriptions of the orders that did not raise the version of their stock.
     versions: Vec<String>,
+    /// Descriptions of the orders that differ from what a client saw acknowledged.
     differences: Vec<String>,
 }
 
@@ -51,10 +58,12 @@ impl OrderAudit {
             keep(&mut self.gaps, || format!("order {} follows order {}", order.number, self.last_number));
         }
         self.last_number = order.number.max(self.last_number);
-        // The orders of a basket share one key. The replicas' audits verify that they are exactly its lines.
+        // The orders of a basket share one key, so only the first is checked for a repeated key. The replicas' audits
+        // verify that these orders are exactly the basket's lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;
-        // The returns of a basket also share one key. Each of them returns a different buy.
+        // The returns of a basket also share one key. So a return may repeat the previous order's key (field 0 of the
+        // pair) if it returns a different buy (field 1).
         let this_return = order.returns.map(|number| (order.key.clone(), number));
         let continues_return = matches!((&self.last_return, &this_return), (Some(last), Some(this)) if last.0 == this.0 && last.1 != this.1);
         self.last_return = this_return;
@@ -73,7 +82,8 @@ impl OrderAudit {
 
     /// Checks that an order has a higher version of its stock than all earlier orders of that stock.
     fn check_version(&mut self, order: &OrderView) {
-        // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
+        // A trade gets its order number and its stock version in the same step, so both must grow together. Adding a
+        // stock gives it version 1, so its first order must have a higher one.
         let number = order.number;
         let name = order.name;
         let version = order.stock_version;
@@ -129,7 +139,7 @@ struct KeySet {
 }
 
 impl KeySet {
-    /// Returns false if the key was already in the set.
+    /// Adds a key to the set. Returns false if the key was already there.
     fn insert(&mut self, key: &str) -> bool {
         self.hashes.insert((self.first.hash_one(key), self.second.hash_one(key)))
     }

@@ -84,11 +84,13 @@ pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
 pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: bool) -> Result<Vec<Row>> {
     let config = context.cluster()?;
     let (mut records, recorded_cluster) = records.map_or_else(|| Ok((Records::new(), None)), read_records)?;
+    // Records of another cluster would all be reported as lost orders. So drop them, and keep one failed row in
+    // `foreign` that names the real mistake.
     let mut foreign = None;
     if let Some(recorded) = recorded_cluster
         && let Some(current) = context.frontend.cluster_id().await
         && recorded != current
-        // After a restore or a recovery, the records show which orders have survived.
+        // A restored or recovered cluster has a new id. Keep the records, to show which orders have survived.
         && !current.starts_with(bazaar_protocol::api::RESTORED_CLUSTER)
     {
         let details = format!("they belong to cluster {recorded}, but this is cluster {current}; start a new file");
@@ -100,6 +102,7 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
     let has_gaps = rows.iter().any(|row| row.name == audit::NO_GAPS && !row.passed);
+    // A token that is bound to one account sees only that account's orders, so its gaps are no fault in the data.
     if has_gaps && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
         bail!(CliError::new(Exit::Refused, message));
@@ -110,10 +113,12 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
 /// Fails if the replicas or the frontend deny access. Otherwise a missing certificate or token would be reported as a
 /// fault in the data.
 async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<()> {
+    // A cluster without TLS has neither certificates nor tokens, so it denies nothing.
     if !frontend.access().connector().is_on() {
         return Ok(());
     }
     must_be_permitted(&join_all(replicas.iter().map(Replica::members)).await)?;
+    // Read only the first order, to find out whether the frontend accepts the token.
     match frontend.orders(0, 1).await {
         Err(failure) if failure.is_denied() => Err(explained(frontend, &failure)),
         _ => Ok(()),
@@ -141,6 +146,8 @@ async fn check(
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
     let known = || counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied());
     let most = known().max().unwrap_or(0);
+    // `most` is the highest order count of any replica, and `common` is the lowest. Compare the digests up to `most` if
+    // all replicas get that far, and otherwise up to the orders that all of them have.
     if let Some(common) = known().min() {
         let same_count = replicas::same_count_row(&reachable, most, AGREEMENT_TIMEOUT).await;
         rows.push(replicas::digest_row(&reachable, if same_count.passed { most } else { common }).await);
@@ -163,9 +170,11 @@ async fn check(
     rows
 }
 
-/// Compares all copies of the stocks. Repeats that while a copy that is behind can still catch up.
+/// Compares all copies of the stocks, and repeats that while a copy that is behind can still catch up. `earlier` has
+/// the replicas' stocks from before the first comparison.
 async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Replica], earlier: &Inventories) -> Row {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+    // The copies from the previous round, and the time since which they have not changed.
     let mut previous: Option<(StockCopies, Instant)> = None;
     loop {
         let copies = read_stocks(frontend, catalog, reachable).await;
@@ -195,7 +204,7 @@ async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Re
             event.order.iter().for_each(|order| audit.take(order));
             rebuilt.take(event);
         }
-        // A faulty server must not cause an endless loop.
+        // Continue only if the position advances, so that a faulty server cannot cause an endless loop.
         next = page.next_after.filter(|next| *next > after);
     }
     Ok(())
@@ -215,7 +224,8 @@ async fn read_inventories(reachable: &[Replica]) -> Inventories {
 
 /// Reads every copy of the stocks: first those of the catalog and the frontend, then those of the replicas.
 async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
-    // A distant or slow catalog gets no lease, but its copy can still be compared.
+    // Accept stale values from the catalog. A distant or slow catalog gets no lease and so refuses current reads, but
+    // its copy can still be compared.
     let (catalog, frontend) = join(
         stocks_at(frontend.caller(), &frontend.caller().url(catalog, ""), ReadConsistency::StaleOk),
         frontend.stocks(),

@@ -52,6 +52,8 @@ pub async fn digest_row(replicas: &[Replica], number: u64) -> Row {
     compare_digests(number, &digests.await)
 }
 
+/// Judges the replicas' responses to a request for the digest up to order `number`. The check passes if every replica
+/// has returned that digest, and all digests are equal.
 fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failure>)]) -> Row {
     const NAME: &str = "digests are equal";
     let mut problems = Vec::new();
@@ -94,6 +96,8 @@ pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) 
 
 /// Lets each replica verify its baskets, holds, returns and positions. Returns one row for each invariant.
 pub async fn audit_rows(replicas: &[Replica]) -> Vec<Row> {
+    // `findings` has, for each invariant, the highest number of items that a replica has checked, and the problems that
+    // all replicas have found.
     let (mut rows, mut findings) = (Vec::new(), BTreeMap::<String, (u64, Vec<String>)>::new());
     for (Replica { id, .. }, audit) in replicas.iter().zip(join_all(replicas.iter().map(Replica::audit)).await) {
         match audit {

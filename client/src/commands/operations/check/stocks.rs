@@ -68,7 +68,7 @@ impl<'a> Rebuilt<'a> {
 
     /// Adds the next event to the sums, and compares the inventories that end with this event.
     pub fn take(&mut self, event: &EventView) {
-        // One gap makes all later sums wrong, so it is the only one to report.
+        // Report a gap only if it is the first problem, because one gap makes all later sums wrong.
         if event.number != self.last_number + 1 && self.problems.is_empty() {
             self.problems.push(format!("event {} follows event {}", event.number, self.last_number));
         }
@@ -134,7 +134,7 @@ fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName,
                 "{name}: the events give {} on hand and {} held, but it has {on_hand} and {held}",
                 sums.on_hand, sums.held
             ))
-        // The volume stops counting at its maximum.
+        // A stock's `trade_volume` stops growing at its maximum, so cap the sum in the same way.
         } else if i128::from(trade_volume) != sums.volume.min(STOCK_QUANTITY_MAX.into()) {
             Some(format!("{name}: the volume of all orders is {}, but trade_volume is {trade_volume}", sums.volume))
         } else if version < sums.version {
@@ -184,6 +184,8 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
                 continue;
             }
         };
+        // Find the first stock of which this process has an impossible copy. `first` is the stock as it was before the
+        // reads, and `last` is its newest version. A copy of `None` means that the process lacks the stock.
         let difference = newest.iter().find_map(|(name, (id, last))| {
             let copy = stocks.remove(name);
             let first = earlier.get(name).map(|(_, stock)| *stock);
@@ -194,6 +196,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
             }
             Some(format!("{name}: replica {id} has {}, {process} has {}", text(shown(last)), text(copy)))
         });
+        // What is left in `stocks` exists on no replica. That is a problem only if some replica could be read.
         let unknown = stocks.keys().next().filter(|_| copies.replicas.iter().any(|(_, inventory)| inventory.is_ok()));
         let unknown = unknown.map(|name| format!("{name}: {process} has it, but no replica does"));
         problems.extend(difference.or(unknown));
@@ -202,6 +205,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
     Row::of("replicas, catalog and frontend agree on all stocks", &problems, passed)
 }
 
+/// Describes a copy of a stock for an error message, such as `7 + 2 held at version 5`, or `none` if there is no copy.
 fn text(stock: Option<StockView>) -> String {
     match stock {
         None => "none".into(),

@@ -124,6 +124,7 @@ enum ClusterCommand {
     },
 }
 
+/// A report that is only one sentence, which says what the command has done.
 #[derive(Debug, Serialize)]
 struct Done {
     done: String,
@@ -203,7 +204,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
         let agrees = confirm(&format!("This {what}. Continue?")).await?;
         ensure!(agrees, CliError::new(Exit::Usage, "not confirmed; nothing changed"));
     }
-    // A restored cluster that was never started has no folder for the lock yet.
+    // A restored cluster that was never started has no folder for the lock file yet, so create the folder.
     folder.make()?;
     let _lock = folder.lock().await?;
     folder.stop_all().await?;
@@ -231,6 +232,7 @@ fn not_running(cluster: &LocalCluster) -> String {
     }
 }
 
+/// One process of a local cluster in the status. `pid` is `None` if the process is stopped.
 #[derive(Debug, Serialize)]
 struct Process {
     name: Name,
@@ -238,10 +240,11 @@ struct Process {
     pid: Option<u32>,
 }
 
+/// The report of `bazaar cluster status`.
 #[derive(Debug, Serialize)]
 struct ClusterStatus {
     processes: Vec<Process>,
-    /// `None` if nothing is running.
+    /// The report of `bazaar status`, or `None` if nothing is running.
     cluster: Option<StatusReport>,
 }
 

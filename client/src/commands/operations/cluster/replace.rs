@@ -29,7 +29,8 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     ensure!(folder.is_bootstrapped(), "the cluster in {} was never ready; start it first", folder.path.display());
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
     let lock = folder.lock().await?;
-    // A replica that already waits with an empty directory was left by an interrupted replacement.
+    // If the replica already waits with an empty directory, an earlier replacement was interrupted. Then skip the
+    // restart, and continue with the change of the members.
     if !is_joining(context, &config, id).await {
         members::must_be_expendable(context, id).await?;
         restart_empty(cluster, name, &config).await?;
@@ -83,7 +84,7 @@ impl FolderMove {
     /// Creates the target directory. Returns `None` if there is no data directory to move.
     fn prepare(folder: &Path) -> Result<Option<Self>> {
         let shown = folder.display();
-        // Follows links, so that the data stays on its disk.
+        // Resolve symbolic links and move the real directory, so that the data stays on its disk.
         let from = match folder.canonicalize() {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             from => from.with_context(|| format!("cannot read {shown}"))?,
@@ -97,7 +98,7 @@ impl FolderMove {
         }
         let mut names = (1..u32::MAX).map(|number| PathBuf::from(format!("{}.replaced-{number}", from.display())));
         let to = names.find(|to| !to.exists()).context("too many replaced directories")?;
-        // Also proves that the parent directory is writable.
+        // Creating the target now proves that the parent directory is writable, before the replica is stopped.
         fs::create_dir(&to).with_context(|| format!("cannot create {}", to.display()))?;
         Ok(Some(Self { from, to }))
     }

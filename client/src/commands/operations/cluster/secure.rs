@@ -27,7 +27,8 @@ pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIF
 /// replica or a host.
 pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
     if !folder.exists() {
-        // The folder appears in one step, so that an interrupted start can be repeated.
+        // Fill a temporary folder and then rename it. So an interrupted start leaves no incomplete credentials, and can
+        // be repeated.
         let draft = folder.with_extension("new");
         let _ = fs::remove_dir_all(&draft);
         files::create_private_dir(&draft)?;

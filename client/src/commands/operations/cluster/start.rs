@@ -51,8 +51,8 @@ struct StartReport {
     dashboard: Option<String>,
     /// The folder with the certificates and the token of `--secure`.
     credentials: Option<PathBuf>,
-    /// The stocks file is applied only at the first start. If stocks were added to it later, these commands would list
-    /// them.
+    /// The commands that would add the stocks which are in the stocks file but not in the cluster. Such stocks exist
+    /// because that file is applied only at the first start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlisted_stocks: Vec<String>,
 }
@@ -91,6 +91,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
     if !folder.is_bootstrapped() {
         folder.remove_stray_notes()?;
     }
+    // `highest` is the highest number of a running frontend, or 1 if none runs. Frontends sort last among the names.
     let highest = if let Some((Name::Frontend(number), _)) = running.last_key_value() { *number } else { 1 };
     let frontends = args.frontends.unwrap_or_else(|| folder.frontends().max(highest));
     if highest > frontends {
@@ -106,7 +107,8 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
     let cluster = cluster.connected()?;
     let mut servers = cluster.check(&names, &config).await?;
     note_outdated(&cluster, &servers, &running)?;
-    // With other addresses or TLS settings, neither this command nor a new process could reach those that run.
+    // Fail if the addresses or the TLS settings have changed since the running processes were started. Neither this
+    // command nor a new process could reach those processes.
     for other in running.values() {
         servers.iter().try_for_each(|server| server.must_be_reachable_from(other))?;
         let had_tls = ClusterConfig::parse(&other.label.config_text).is_ok_and(|earlier| earlier.tls.is_some());
@@ -154,9 +156,10 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     let config = context.cluster()?;
     let lock = folder.lock().await?;
     cluster.must_have_its_data()?;
-    // A mistake in the configuration must not stop a cluster that runs.
+    // Check everything before stopping any process, so that a mistake in the configuration leaves the cluster running.
     let args = StartArgs { frontends: None, secure: false };
     folder.choose_cluster_id()?;
+    // `true` tells the function to treat the cluster as running.
     prepare_credentials(cluster, &config, &args, true)?;
     let names = processes(&config, folder.frontends());
     cluster.connected()?.check(&names, &config).await?.iter().try_for_each(|server| server.must_have_ports(folder))?;
@@ -220,10 +223,11 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
     for number in 1..=frontends {
         urls.push(cluster.url_of(Name::Frontend(number), "public", &config).await?);
     }
-    // The dashboard can be switched off.
+    // The dashboard can be switched off, so request one of its files to find out whether it is on.
     let style = caller.get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
-    // Only a frontend that other machines cannot reach has buttons.
+    // The dashboard has control buttons only if other machines cannot reach the frontend. So add the token for those
+    // buttons to the URL only if the frontend listens on loopback.
     let listeners = folder.running(Name::Frontend(1))?.map(|process| process.label.listeners).unwrap_or_default();
     let is_local = listeners.iter().any(|it| it.name == "public" && it.address.ip().is_some_and(|ip| ip.is_loopback()));
     let token = folder.token().filter(|_| is_local).map(|token| format!("#token={token}")).unwrap_or_default();
@@ -249,7 +253,7 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     let stocks = text.ok().and_then(|text| parse_stocks(&text).ok()).unwrap_or_default();
     let Ok(replica) = config.replica(leader) else { return Vec::new() };
     let Ok(inventory) = Replica::new(replica, context.frontend.caller()).inventory().await else { return Vec::new() };
-    // Includes removed stocks, which were removed on purpose.
+    // The inventory includes removed stocks. They count as known, because somebody has removed them on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
     unlisted.take(UNLISTED_SHOWN_MAX).map(|listing| advice::change_stock(listing).to_string()).collect()

@@ -83,6 +83,8 @@ fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
              directories of one cluster"
         ));
     }
+    // `prepared` returns a replica's stored plan if that plan is for this cluster. `waiting` lists the replicas that
+    // belong to no cluster yet. Those with the plan must still begin, and the others are outsiders.
     let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == cluster_id);
     let waiting = || answered.iter().filter(|view| view.cluster_id.is_none());
     let unfinished = waiting().find_map(|view| prepared(view)).map(|plan| Unfinished {

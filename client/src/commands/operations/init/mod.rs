@@ -101,9 +101,12 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > WITNESS_TIME);
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
         let action = choose(&config.replicas, &views);
+        // A decision that depends on whether a cluster has run here is uncertain until the replicas have had time to
+        // hear from the catalog and the frontends.
         let is_uncertain = match action {
             InitAction::Refuse(_) => true,
-            // A frontend can remember a cluster that the catalog has lost with its disk.
+            // A frontend can remember a cluster that the catalog has lost with its disk. So an unattended run waits for
+            // the frontends even if the catalog has been heard.
             InitAction::Create(_) => args.unattended || !hears_catalog,
             _ => false,
         };
@@ -120,7 +123,8 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             action => match run_action(&replicas, action).await {
                 Ok(report) => {
                     context.printer.print(&report);
-                    // Bundles start the frontends with the replicas. Elsewhere they may start only after this command.
+                    // Bundles start the frontends together with the replicas, so wait until a frontend is ready. In
+                    // other setups, the frontends may start only after this command.
                     if report.created && context.has_bundle {
                         let ready = ready::wait(
                             context,

@@ -22,6 +22,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// One line of JSON output: a log entry, and the replica from which it was read.
 #[derive(Serialize)]
 struct FollowedEntry<'a> {
     replica: ReplicaId,
@@ -34,6 +35,7 @@ struct FollowedEntry<'a> {
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (mut replica, mut health) = choose(&candidates).await?;
+    // `newest` gives the index after which the last `--limit` committed entries begin.
     let newest = |health: &Health| health.committed.unwrap_or(0).saturating_sub(args.limit);
     let mut after = args.after.unwrap_or_else(|| newest(&health));
     let mut cluster = health.cluster_id.clone();
@@ -58,7 +60,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
             Err(failure) if failure.is_denied() => return Err(failure.into()),
             Err(failure) => {
                 terminal::print_note(&format!("cannot read the log of replica {}: {failure}", replica.id));
-                // The replica may still be healthy, so this could repeat at once.
+                // The replica may still look healthy and be chosen again, so pause to avoid a busy loop of failures.
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
@@ -80,7 +82,7 @@ async fn read_new(replica: &Replica, health: &Health, after: u64) -> Result<Vec<
         return Ok(Vec::new());
     }
     let mut entries = replica.log(after, (committed - after).min(ENTRIES_MAX)).await?;
-    // If the requested entries are purged, the replica returns later ones, which may not be committed.
+    // If the requested entries are purged, the replica returns later ones. Drop those that are not committed.
     entries.retain(|entry| entry.index <= committed);
     Ok(entries)
 }

@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// The most entries that one request asks for.
+/// The maximum number of entries that one request asks for.
 const ENTRIES_MAX: u64 = 1_000;
 /// How long to wait for another replica to say which entries it knows to be committed.
 const OPINION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,6 +85,7 @@ pub struct LogArgs {
     pub data: Option<PathBuf>,
 }
 
+/// The report of `bazaar log`: a part of the log of one running replica.
 #[derive(Debug, Serialize)]
 struct LogReport {
     replica: ReplicaId,
@@ -203,6 +204,7 @@ async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedE
     if entries.iter().any(|entry| !entry.committed) {
         let replicas = candidates(context, None)?;
         let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
+        // Leave out the replicas that have timed out or failed. Each of the two `flatten` calls drops one of these.
         logs.extend(views.into_iter().flatten().flatten().map(|view| view.log));
     }
     let judged = entries.into_iter().map(|entry| {

@@ -52,6 +52,7 @@ pub(super) struct Materials {
     issuer: Issuer,
     config: ClusterConfig,
     operator: OperatorConfig,
+    /// Whether to replace the private keys that already exist in the bundles.
     new_keys: bool,
 }
 
@@ -77,6 +78,7 @@ impl Materials {
         Ok(source)
     }
 
+    /// The host of each replica, as `cluster.toml` names it.
     fn hosts(&self) -> impl Iterator<Item = &str> {
         self.config.replicas.iter().map(|replica| replica.service.host())
     }
@@ -115,6 +117,7 @@ impl Materials {
     /// are kept, unless `new_keys` is set. Returns the bundles of the hosts.
     pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
         self.new_keys = new_keys;
+        // The operator and the monitor are only clients, so their certificates name no hosts (`&[]`).
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
         let monitor = self.dir.join(MONITOR);
         files::create_private_dir(&monitor.join("certs"))?;
@@ -149,7 +152,7 @@ impl Materials {
         ];
         files.extend(self.credentials(dir, Identity::Replica(replica.id), &names)?);
 
-        // Programs on the host itself reach its frontend through loopback.
+        // Programs on the host itself reach its frontend through loopback, so the certificate needs those names too.
         let mut frontend_names = [&names[..], &["localhost", "127.0.0.1", "::1"]].concat();
         frontend_names.extend(self.config.frontend.public_name.as_deref());
         files.extend(self.credentials(dir, Identity::Frontend, &frontend_names)?);
@@ -158,7 +161,7 @@ impl Materials {
             files.push(copy(STOCKS)?);
             files.extend(self.credentials(dir, Identity::Catalog, &names)?);
         } else {
-            // The catalog may have moved to another host.
+            // The catalog may have moved to another host. Delete its old credentials, which this host must not keep.
             for old in ["certs/catalog.pem", "certs/catalog.key"].map(|name| dir.join(name)) {
                 if old.exists() {
                     fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;

@@ -16,6 +16,7 @@ pub(super) struct Host {
 impl FromStr for Host {
     type Err = String;
 
+    /// Parses `ADDRESS` or `ADDRESS=PUBLIC`, and validates both parts.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=') {
             Some((address, public)) => Ok(Self { address: parse_host(address)?, public: Some(parse_host(public)?) }),
@@ -31,7 +32,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
     match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not the address of one host")),
         Ok(ip) => Ok(ip.to_canonical().to_string()),
-        // Names in certificates have no final dot.
+        // Remove a final dot, because names in certificates have none.
         Err(_) if DnsName::try_from(text).is_ok() => Ok(text.trim_end_matches('.').to_ascii_lowercase()),
         Err(_) => Err(format!("expected a host name or an IP address, without user or port, got '{text}'")),
     }

@@ -121,7 +121,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
         }
     }
     if let Some(step) = args.rotate {
-        // Finds mistakes in the operator's files before anything changes.
+        // Read the operator's files only to find mistakes in them before anything changes.
         Materials::read(&args.dir)?;
         step.apply(&args.dir.join(AUTHORITY_KEY), &args.dir.join(OPERATOR).join("certs").join(AUTHORITY))?;
     }
@@ -200,12 +200,14 @@ fn operator_toml(args: &SetupArgs, token: &str) -> String {
     text
 }
 
+/// The report of `bazaar setup`, which tells the operator how to install the bundles.
 #[derive(Debug, Serialize)]
 struct SetupReport {
     /// The operator's configuration.
     config: PathBuf,
     authority_key: PathBuf,
     hosts: Vec<Bundle>,
+    /// Whether the user has named the hosts of a new cluster, as opposed to updating existing bundles.
     #[serde(skip)]
     is_new: bool,
 }

@@ -82,7 +82,7 @@ pub(super) fn outages(survey: &Survey) -> Vec<(Name, Outage)> {
 /// Returns the steps that end the `outages`, followed by the steps that remove the `blocker`. `blocker` is the reason
 /// why the cluster accepts no trades, if there is one.
 pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -> Vec<Step> {
-    // Without the data of a cluster, all other steps would be in vain.
+    // If the replicas have no data of a cluster, all other steps would be in vain. So suggest only one step.
     match blocker {
         Some(Blocker::NotBootstrapped) => return vec![Step::Init],
         Some(Blocker::LostCluster) => return vec![Step::FindLostCluster],
@@ -106,7 +106,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -
         (Name::Replica(id), Outage::New) => Some(Step::Add(id)),
         (_, Outage::Empty | Outage::New | Outage::Stopped | Outage::NotPermitted) => None,
     }));
-    // An isolation already explains why the replicas do not work together.
+    // An isolation already explains why the replicas do not work together, so it needs no advice to check them.
     let is_isolated = !processes_with(outages, &[Outage::Isolated]).is_empty();
     match blocker {
         Some(Blocker::Quorum) if steps.is_empty() => steps.push(Step::Recover),
@@ -142,15 +142,17 @@ pub(super) async fn fault(
     replica: &Replica,
     health: &Health,
 ) -> Option<Fault> {
-    // This comes first, because an older program can be the reason why the leader does not reach the replica.
+    // Check the version first, because an older program can be the reason why the leader does not reach the replica.
     if healths(&survey.reports).any(|other| other.program_version > health.program_version) {
         return Some(Fault::OlderProgram(replica.id));
     }
-    // The sentence about the cluster names the isolation, and all other problems follow from it.
+    // Report no fault for an isolated replica. The sentence about the cluster already names the isolation, and the
+    // replica's other problems follow from that.
     if health.isolated {
         return None;
     }
-    // Of a damaged replica, the leader knows only that it does not answer.
+    // Prefer the leader's description of the problem, unless the replica is damaged. In that case the leader knows only
+    // that the replica does not answer, so the replica itself is asked below.
     if !health.is_damaged()
         && let Some(problem) = survey.member(replica.id).and_then(|member| member.problem.clone())
     {
@@ -159,7 +161,8 @@ pub(super) async fn fault(
     if health.ready && health.damaged_copies > 0 {
         return Some(Fault::Repaired(replica.id));
     }
-    // Without a quorum no replica is ready, and the sentence about the cluster names the cause.
+    // Without a quorum no replica is ready, and the sentence about the cluster names the cause. So report only a
+    // damaged replica in that case.
     let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
     if health.ready || health.has_no_data() || (lacks_quorum && !health.is_damaged()) {
         return None;

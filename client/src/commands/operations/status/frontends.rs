@@ -49,18 +49,21 @@ pub(super) fn rows(
         let outage = response.as_ref().err().and_then(outage);
         let mut report = match known.iter().position(|report| report.address == address) {
             Some(position) => known.remove(position),
-            // The URL is a load balancer, or another name of a frontend that has its own row.
+            // The URL works but is unknown, so it is a load balancer, or another name of a frontend that has its own
+            // row. It gets no row.
             None if response.is_ok() && others_work => continue,
-            // The frontends run on other hosts.
+            // Nothing usable runs at the guessed URL, and the frontends run on other hosts. The guess gets no row.
             None if index == 0 && first == FirstFrontend::Guessed && outage.is_some() && !known.is_empty() => continue,
             None => FrontendReport { address, ..FrontendReport::default() },
         };
-        // The frontend's own response is newer than what others know of it.
+        // The frontend's own response is newer than what others know of that frontend, so the response takes
+        // precedence.
         match &response {
             Ok(()) => report.takes_trades = true,
             Err(failure) => {
                 report.problem = Some(reason(failure));
                 if outage != Some(Outage::NotPermitted) {
+                    // A frontend that lacks only the catalog is not ready, but still takes trades.
                     report.takes_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
                 }
             }

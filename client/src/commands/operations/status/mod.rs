@@ -163,6 +163,7 @@ impl StatusReport {
         bail!(CliError::new(exit, format!("{what}; {}", self.step_sentences().join("; "))))
     }
 
+    /// The operator's next steps, as one sentence each.
     fn step_sentences(&self) -> Vec<String> {
         self.next_steps.iter().map(Step::to_string).collect()
     }
@@ -206,6 +207,8 @@ impl StatusReport {
 }
 
 impl Report for StatusReport {
+    /// Lays out the report: the table of processes, the table of round trips, and then the sentences on the cluster's
+    /// state, faults, next steps and warnings.
     fn to_text(&self, colour: bool) -> String {
         let digest = format!("DIGEST@{}", self.digest_number);
         let mut header = COLUMNS.to_vec();
@@ -233,9 +236,9 @@ impl Report for StatusReport {
         {
             lines.push("ORDERS may lack the newest orders until a leader has a quorum.".into());
         }
-        // If the command fails, the next steps are part of the error that follows the report.
+        // Show the next steps here only if the command succeeds. Otherwise they are part of the error after the report.
         if self.verdict().is_ok() {
-            // Not wrapped, so that the commands can be copied.
+            // These lines are not wrapped, so that the user can copy the commands in them.
             lines.extend(self.step_sentences());
         }
         lines.extend(self.warnings.iter().map(|warning| format!("Warning from {warning}")));
@@ -276,8 +279,10 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     first.into_iter().chain(rest.map(Into::into)).collect()
 }
 
+/// Runs `bazaar status` and prints its report. Fails unless the cluster is known to accept trades.
 pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     let config = context.cluster()?;
+    // If the client knows several frontends, this makes it switch to one that is ready, which the report then asks.
     context.frontend.choose().await;
     let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
     let report = collect(context, &config, first, &args.frontends);

@@ -64,7 +64,8 @@ pub(super) fn outage(failure: &Failure) -> Option<Outage> {
         Failure::Refused => Some(Outage::Stopped),
         Failure::Untrusted(_) => Some(Outage::NotPermitted),
         _ if matches!(failure.status(), Some(401 | 403)) => Some(Outage::NotPermitted),
-        // The requests of the status are valid, unless they go without TLS to a listener that requires it.
+        // This command sends only valid requests. So "invalid" means that a request went without TLS to a listener that
+        // requires TLS.
         _ if failure.kind() == Some(ErrorKind::InvalidRequest) => Some(Outage::NotPermitted),
         _ if failure.status().is_none() => Some(Outage::Silent),
         _ => None,

@@ -82,7 +82,8 @@ impl Survey {
         }
         let mut frontends = frontends::rows(caller, first, asked, known);
         if first == FirstFrontend::Guessed && is_refused {
-            // The replicas have not said where frontends run, so none is known to be missing on this host.
+            // The replicas have refused our credentials, so we do not know where frontends should run. Do not report a
+            // frontend as stopped only because none runs at the guessed URL.
             frontends.retain(|row| row.url != context.frontend.url() || row.outage != Some(Outage::Stopped));
         }
         Self { replicas, reports, outages, digests, digest_number, voters, members, catalog: catalog.err(), frontends }
@@ -104,6 +105,7 @@ fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Healt
     by_id.into_values().collect()
 }
 
+/// Turns the response of replica `id` to a health request into the report from which the cluster's state is assessed.
 fn report(id: ReplicaId, health: Result<Health, Failure>) -> ReplicaReport {
     let is_denied = health.as_ref().err().and_then(outage) == Some(Outage::NotPermitted);
     ReplicaReport { id, is_denied, health: health.map_err(|failure| reason(&failure)), leads_for: None }

@@ -24,6 +24,7 @@ use crate::{
 pub(super) const NOT_PERMITTED: &str = "not permitted";
 
 impl fmt::Display for Fault {
+    /// Writes the sentence that describes this fault to the operator.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OlderProgram(id) => write!(f, "replica {id} runs an older program than others; upgrade it"),
@@ -38,6 +39,7 @@ impl fmt::Display for Fault {
 }
 
 impl fmt::Display for Step {
+    /// Writes the sentence that tells the operator how to take this step.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Init => {
@@ -85,12 +87,14 @@ impl fmt::Display for Step {
 }
 
 impl Serialize for Fault {
+    /// Serializes the fault as the same sentence that the text output shows.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
 impl Serialize for Step {
+    /// Serializes the step as the same sentence that the text output shows.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }

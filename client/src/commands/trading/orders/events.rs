@@ -19,9 +19,11 @@ use crate::{
 /// The summary of an event names at most this many stocks. One hold can concern thousands.
 const CHANGES_SHOWN_MAX: usize = 3;
 
+/// The report of `bazaar orders --events`.
 #[derive(Serialize)]
 struct EventsReport {
     events: Vec<EventView>,
+    /// The value of `--after` that continues the list, or `None` if the list is complete.
     next_after: Option<u64>,
     cluster_id: Option<String>,
 }

@@ -47,7 +47,8 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
         None if args.events => end_of_feed(frontend).await.map_err(|failure| explained(frontend, &failure))?,
         None => {
             let number = frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?;
-            // After the reads, because they wait for a leader and this request does not.
+            // Ask for the cluster's id only now. The read above waits for a leader, whereas this request would return
+            // no id during an election.
             ClusterNumber { number, cluster: frontend.cluster_id().await.map(Into::into) }
         }
     };
@@ -72,6 +73,7 @@ fn noun(args: &OrdersArgs) -> &'static str {
 /// Finds the number of the newest event. A stream without a cursor first says where it starts, so this opens one and
 /// reads only that position.
 async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
+    // Open the stream without a cursor and without a filter by account.
     let mut response = frontend.stream("events", None, None).await?;
     let mut parser = Parser::default();
     while let Some(chunk) = timeout(SILENCE_MAX, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
@@ -97,6 +99,7 @@ async fn follow(frontend: &Frontend, stream: &mut StreamPrinter<'_>) -> Result<(
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
             Err(Problem::Stream(error)) => bail!("{error:#}; verify the data with: {}", advice::command("check")),
         };
+        // Go back to the shortest pause if this connection has delivered something. Otherwise double the pause.
         wait = if stream.cursor.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
             "disconnected after {} {} ({why}); reconnecting in {} ms",
@@ -129,6 +132,8 @@ async fn one_stream(
     *was_connected = true;
     let mut parser = Parser::default();
     loop {
+        // The outer result says whether the timeout has passed, and the inner one whether the connection has failed. A
+        // chunk of `None` is the end of the response.
         let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
             Ok(Ok(Some(chunk))) => chunk,
             Ok(Ok(None)) => return Ok(End::Disconnected("closed by the server".into())),
@@ -178,6 +183,7 @@ impl StreamPrinter<'_> {
     /// Handles one message of the stream, and prints its order or event if that matches the filter. Returns `true` if
     /// the command is done.
     fn take(&mut self, event: &SseMessage) -> Result<bool> {
+        // If the id of the message names a cluster, remember that cluster for the next connection.
         if let Some(Ok(ClusterNumber { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
             self.cursor.cluster = Some(cluster);
         }

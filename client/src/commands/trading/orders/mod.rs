@@ -136,6 +136,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
     table_text(&rows)
 }
 
+/// The report of `bazaar orders`. It keeps the arguments, so that it can name the filters if no order matches.
 #[derive(Debug, Serialize)]
 struct OrdersReport {
     orders: Vec<OrderView>,
@@ -184,6 +185,7 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     if args.follow {
         return follow::run(context, &args).await;
     }
+    // Name one cluster in all requests, so that the pages cannot come from before and after a restore.
     let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_deref()) {
         Some(named) => Some(named.to_owned()),
         None => context.frontend.cluster_id().await,

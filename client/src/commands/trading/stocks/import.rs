@@ -116,6 +116,7 @@ struct ImportReport {
     notes: Vec<String>,
 }
 
+/// A stock whose current `price` differs from the price in the imported file.
 #[derive(Debug, Serialize)]
 struct OtherPrice {
     name: StockName,
@@ -180,7 +181,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         |faults| CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"));
     let Import { mut stocks, notes } =
         import_stocks(&bytes, &args.column, purpose).map_err(|error| invalid(error.to_string()))?;
-    // Before the first change, so that the user also sees them if the import ends early.
+    // Print the notes before the first change, so that the user also sees them if the import ends early.
     notes.iter().for_each(|note| print_note(note));
     stocks.sort_unstable_by_key(|row| row.name);
 
@@ -257,6 +258,8 @@ impl ImportReport {
             return Ok(None);
         }
         let listing = Listing::new(key, name, ListingChange::Update(update));
+        // Try the change locally with the rules that the replicas use, to learn the new values or the reason for a
+        // rejection.
         let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, on_hand) };
         let new = decide_listing(Some(&old), 1, &listing)?;
         self.updated.insert(name, differences(&old, &new));
@@ -302,7 +305,7 @@ impl ImportReport {
                 Err(failure) => failure,
             };
             match failure.kind() {
-                // Somebody else has just added it.
+                // Somebody else has added this stock since the plan was made, so it counts as an existing one.
                 Some(AlreadyListed) if purpose == Purpose::Add => self.unchanged.push(name),
                 Some(AlreadyListed | StockChanged | StockNotFound | QuantityLimit) => {
                     self.updated.remove(&name);
@@ -316,6 +319,7 @@ impl ImportReport {
             }
         }
         self.unchanged.sort_unstable();
+        // Remove the stocks from `added` that were planned as new, but turned out to exist or were rejected.
         self.added.retain(|name| self.unchanged.binary_search(name).is_err() && !self.rejected.contains_key(name));
         Ok(())
     }

@@ -235,6 +235,7 @@ pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, 
     table_text(&rows)
 }
 
+/// The report of one change of a stock. `done` is the sentence that says what has changed.
 #[derive(Debug, Serialize)]
 struct ChangeReport {
     done: String,
@@ -261,6 +262,8 @@ fn shortfall_text(name: StockName, shortfall: u64) -> String {
 /// Runs a subcommand of `bazaar stocks`. Except for `list` and `import`, each sends one change and prints its result.
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     let mut cluster = None;
+    // `conditional` builds an update that respects `--if-version`. If that flag names a cluster, the closure also
+    // stores the name in `cluster`, for the request below.
     let mut conditional = |name, values, UpdateArgs { if_version, key }| {
         let version = if_version.as_ref().map(|version| version.number);
         cluster = if_version.and_then(|version| version.cluster);
@@ -324,6 +327,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     keyed.check_printed()
 }
 
+/// Runs `bazaar stocks list`: prints all stocks, or those whose names begin with `prefix`.
 async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
     let stocks = context.wait_for(read_stocks(&context.frontend, prefix)).await;
     let stocks = stocks.map_err(|failure| explained(&context.frontend, &failure))?;
@@ -337,6 +341,7 @@ async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<
     let Some(prefix) = prefix else { return frontend.stocks().await };
     let page = StockPage { after: None, limit: PAGE_STOCKS_MAX, prefix };
     let first = frontend.stock_page(&page).await?;
+    // Without a `next_after`, the first page already has all matching stocks.
     if first.next_after.flatten().is_none() {
         return Ok(first.data);
     }
