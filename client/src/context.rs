@@ -71,6 +71,7 @@ impl Context {
     pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, needs_connection: bool) -> Result<Self> {
         let has_url = args.url.is_some();
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
+        // Advice needs `--config` unless a command without that flag would find the same file.
         if args.config.is_some() || resolved(&config) != resolved(&nearest_config(has_url)) {
             advice::name_config(&config);
         }
@@ -115,6 +116,7 @@ impl Context {
     /// from `access`, or from the global flags if that is `None`.
     pub(crate) fn connected(&self, access: Option<AccessArgs>) -> Result<Self> {
         let access = access.unwrap_or_else(|| self.args.access.clone());
+        // `true` makes the new context load the certificates and the token.
         Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), true)
     }
 
@@ -210,7 +212,7 @@ fn frontend_address(config: &Path, is_explicit: bool) -> Result<SocketAddr> {
     } else {
         read_cluster_config(config)?.frontend.public
     };
-    // The frontend itself reads this variable, and reports an invalid value.
+    // This variable overrides the frontend's address. Ignore an invalid value here, because the frontend reports it.
     let variable = std::env::var("BAZAAR_FRONTEND_PUBLIC").ok().and_then(|address| address.parse().ok());
     Ok(reachable(variable.unwrap_or(in_file)))
 }

@@ -42,7 +42,8 @@ pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
         let is_own = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.uid() == geteuid().as_raw());
         for start in [env::current_dir(), env::current_exe()].into_iter().flatten() {
             if let Some(file) = start.ancestors().map(|folder| folder.join(CONFIG_DEFAULT)).find(is_own) {
-                // A second cluster can have a folder within the checkout.
+                // A second cluster can have its own folder within the checkout, so prefer a `cluster.toml` in the
+                // current folder.
                 return Some(PathBuf::from("cluster.toml")).filter(is_own).unwrap_or(file);
             }
         }
@@ -59,7 +60,7 @@ pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
 /// Chooses the data directory for a command without `--data`. It is called `data`, and lies beside the configuration
 /// file, or beside the file's folder if that is called `config`.
 pub(crate) fn implied_data(config: &Path) -> PathBuf {
-    // Nobody expects data in /etc.
+    // Data does not belong in /etc. So with the installed configuration, use `data` in the current folder.
     if config == Path::new(CONFIG_INSTALLED) {
         return "data".into();
     }
@@ -77,7 +78,8 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
     match (path.canonicalize(), path.parent(), path.file_name()) {
         (Ok(found), ..) => found,
         (Err(error), Some(parent), Some(name)) => match fs::read_link(&path) {
-            // A link to a deleted directory. A loop of links has another error.
+            // The path is a link to a deleted directory, so follow the link by hand. A loop of links gives another
+            // error than `NotFound`, so this recursion ends.
             Ok(target) if error.kind() == ErrorKind::NotFound => resolved(&parent.join(target)),
             _ => resolved(parent).join(name),
         },

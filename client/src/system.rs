@@ -25,6 +25,7 @@ pub(crate) enum ProcessState {
 fn read_processes(which: ProcessesToUpdate, environment: UpdateKind) -> Result<System> {
     let mut system = System::new().context("cannot list the processes")?;
     let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environment);
+    // `true` drops processes that have exited from the result.
     system.refresh_processes_specifics(which, true, details);
     Ok(system)
 }
@@ -44,7 +45,8 @@ fn is_exiting(pid: Pid) -> bool {
 /// Reads the state of a process. A process that is exiting counts as running until it has released its ports.
 pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
     let pid = Pid::from_u32(pid);
-    // Linux reports the state of the main thread. Another one may still wait for the disk, and keeps the ports open.
+    // Linux reports the state of the main thread only. Another thread may still wait for the disk and keep the ports
+    // open, so a zombie counts as exited only if it has no other threads.
     let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
     Ok(match read_processes(ProcessesToUpdate::Some(&[pid]), UpdateKind::Never)?.process(pid).map(Process::status) {
         // macOS hides a process as soon as it begins to exit, before it has closed its ports.
@@ -62,7 +64,8 @@ pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
 /// the children of a server, which have inherited the variable.
 pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<String>> {
     let Some(id) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) else { return Ok(None) };
-    // Linux also shows the processes of containers, for which the same path means another directory.
+    // Skip the processes of containers, which Linux also shows: for them, the same path means another directory. Also
+    // skip processes that this user may not signal.
     if !shares_namespace(pid, "pid") || test_kill_process(id).is_err() {
         return Ok(None);
     }
@@ -74,7 +77,8 @@ pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<St
         if let Some(value) = process.environ().iter().find_map(|variable| variable.to_str()?.strip_prefix(&prefix)) {
             return Ok(if getpgid(Some(id)) == Ok(id) { Some(value.to_owned()) } else { None });
         }
-        // Our servers start their program again after a restore or for a repair.
+        // Our servers execute their program again after a restore or for a repair, and their environment looks empty
+        // for that moment. So read again only for a live server with an empty environment.
         let is_server = process.name().as_bytes().starts_with(b"bazaar-");
         if !is_server || !process.environ().is_empty() || process.status() == ProcessStatus::Zombie {
             break;
@@ -95,10 +99,11 @@ pub(crate) fn ignores_hangup() -> bool {
     if cfg!(target_os = "linux") {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        // Bit 0 stands for signal 1, SIGHUP.
+        // `SigIgn` is a hexadecimal mask of the ignored signals. Its bit 0 stands for signal 1, SIGHUP.
         ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
     } else {
-        // A child inherits ignored signals, so only then it survives this.
+        // Let a shell send SIGHUP to itself. A child inherits ignored signals, so the shell survives only if this
+        // process ignores SIGHUP.
         std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|end| end.success())
     }
 }
@@ -108,7 +113,7 @@ pub(crate) fn ignores_hangup() -> bool {
 pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
-    // Comparing devices would miss a bind mount within one disk.
+    // Ask the kernel directly, because comparing device numbers would miss a bind mount within one disk.
     let status = statx(CWD, folder, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
     Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
@@ -136,17 +141,20 @@ mod timer {
     pub(crate) struct Timer(AsyncFd<OwnedFd>);
 
     impl Timer {
+        /// Creates a timer that is not set yet. Must be called within a Tokio runtime.
         #[expect(deprecated, reason = "the replacement is unsafe, and this is sound for an owned descriptor")]
         pub(crate) fn new() -> io::Result<Self> {
             let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
             Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
         }
 
+        /// Waits for `delay`, which must not be zero: a zero delay would switch the timer off.
         pub(crate) async fn wait(&self, delay: Duration) {
             let never = Timespec { tv_sec: 0, tv_nsec: 0 };
             let once = Timespec::try_from(delay).expect("a delay is shorter than centuries");
             let setting = Itimerspec { it_interval: never, it_value: once };
-            // Setting the timer also resets it, so it need not be read.
+            // The timer fires once and does not repeat. Setting it also clears an earlier expiry, so the descriptor
+            // never needs to be read.
             timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &setting)
                 .expect("the timer is open and the delay valid");
             self.0.readable().await.expect("the runtime outlives its tasks").clear_ready();
@@ -163,10 +171,12 @@ mod timer {
     pub(crate) struct Timer;
 
     impl Timer {
+        /// Creates a timer. This cannot fail, but has the same signature as on Linux.
         pub(crate) fn new() -> io::Result<Self> {
             Ok(Self)
         }
 
+        /// Waits for `delay`, by sleeping on a blocking thread.
         pub(crate) async fn wait(&self, delay: Duration) {
             tokio::task::spawn_blocking(move || std::thread::sleep(delay)).await.expect("sleeping does not panic");
         }

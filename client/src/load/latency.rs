@@ -14,7 +14,7 @@ const LATENCY_MICROS_MAX: u64 = 600_000_000;
 /// The precision of a histogram. With three digits, a reported latency is within 0.1 % of the measured one.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// The most times that the flag `-n` can repeat a lookup or a trade.
+/// The maximum number of times that the flag `-n` can repeat a lookup or a trade.
 pub const REPEATS_MAX: u64 = 10_000_000;
 
 /// A histogram of latencies from one microsecond to ten minutes.
@@ -22,6 +22,7 @@ pub const REPEATS_MAX: u64 = 10_000_000;
 pub struct Latencies(Histogram<u64>);
 
 impl Default for Latencies {
+    /// Creates an empty histogram.
     fn default() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, SIGNIFICANT_DIGITS);
         Self(histogram.expect("the bounds are constants and valid"))
@@ -29,18 +30,23 @@ impl Default for Latencies {
 }
 
 impl Latencies {
+    /// Adds one latency to the histogram, in microseconds. A latency above ten minutes is recorded as ten minutes.
     pub fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
+    /// Adds all latencies of the histogram `other` to this one.
     pub fn merge(&mut self, other: &Self) {
         self.0.add(&other.0).expect("all histograms have the same bounds");
     }
 
+    /// The number of latencies that have been recorded.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
+    /// Computes the percentiles, the mean and the maximum. The histogram has microseconds, and the summary
+    /// milliseconds.
     pub fn summary(&self) -> LatencySummary {
         let at = |quantile: f64| self.0.value_at_quantile(quantile) as f64 / 1_000.0;
         LatencySummary {
@@ -95,6 +101,7 @@ impl Repeated {
         }
     }
 
+    /// Formats the number of requests and their latencies as a table with one row.
     pub fn to_text(&self, colour: bool) -> String {
         let row = ResultRow::default()
             .cell("REQUESTS", self.count)

@@ -39,7 +39,7 @@ impl Schedule {
     /// The time at which a request of this thread is due. `index` counts only the requests of this thread, from 0.
     pub(crate) fn at(&self, index: u64) -> Instant {
         let position = u128::from(self.thread) + u128::from(index) * u128::from(self.threads);
-        // Computed from the start, because adding up rounded intervals would drift.
+        // Compute each time from the start of the schedule, because adding up rounded intervals would drift.
         let nanos = position * NANOS_PER_S / u128::from(self.rate_per_s);
         self.begin + Duration::from_nanos(u64::try_from(nanos).expect("a measurement is shorter than centuries"))
     }
@@ -78,7 +78,7 @@ impl Pace {
     pub(crate) async fn rest(&self, turn_succeeded: bool) {
         let Self::Closed { pause } = *self else { return };
         let pause = if turn_succeeded { pause } else { pause + FAILURE_PAUSE };
-        // Even a sleep of zero can take a millisecond, which is longer than many trades.
+        // Skip a pause of zero. Even such a sleep can take a millisecond, which is longer than many trades.
         if !pause.is_zero() {
             sleep(pause).await;
         }
@@ -94,6 +94,7 @@ pub(crate) struct OpenLoop {
     next: Mutex<NextRequest>,
 }
 
+/// The index of the next request that no client has taken yet, and the timer with which a client waits for it.
 #[derive(Debug)]
 struct NextRequest {
     index: u64,
@@ -101,10 +102,13 @@ struct NextRequest {
 }
 
 impl OpenLoop {
+    /// Creates an open loop at the start of `schedule`. Fails if the operating system cannot create a timer.
     fn new(schedule: Schedule) -> io::Result<Self> {
         Ok(Self { schedule, next: Mutex::new(NextRequest { index: 0, timer: Timer::new()? }) })
     }
 
+    /// Takes the next request of the schedule, and waits until that request is due. Returns the time at which it was
+    /// due.
     async fn next_start(&self) -> Instant {
         let mut next = self.next.lock().await;
         let due = self.schedule.at(next.index);

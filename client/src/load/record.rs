@@ -41,6 +41,7 @@ impl Record {
 }
 
 impl From<OrderView> for Record {
+    /// Keeps the fields of an order that a later check compares.
     fn from(OrderView { number, name, side, quantity, stock_version, key, .. }: OrderView) -> Self {
         Self { number, name, side, quantity, stock_version, key }
     }

@@ -118,6 +118,7 @@ impl LoadReport {
         }
     }
 
+    /// The counts and latencies of one type of request, for updating them.
     fn stats_mut(&mut self, request: Request) -> &mut RequestStats {
         match request {
             Request::Lookup => &mut self.lookup,

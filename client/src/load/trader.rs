@@ -47,12 +47,15 @@ pub(super) struct Trader {
 }
 
 impl Client for Trader {
+    /// Returns whether this client has another turn: it has lookups left, and the load is not over.
     async fn get_ready(&mut self) -> bool {
         let has_lookups_left = self.shared.plan.lookups.is_none_or(|lookups| self.next_lookup < lookups);
         has_lookups_left && !self.shared.is_over()
     }
 
-    /// A trader has no schedule to fall behind, so each latency counts from the moment when the request is sent.
+    /// Looks up a random stock, and trades it with the plan's probability if units are available. Returns whether the
+    /// lookup succeeded. `_due` is unused, because a trader has no schedule: each latency counts from the moment when
+    /// the request is sent.
     async fn take_turn(&mut self, _due: Instant) -> bool {
         let stocks = &self.shared.plan.stocks;
         let name = stocks[self.random.random_range(0..stocks.len())];
@@ -70,6 +73,8 @@ impl Client for Trader {
 }
 
 impl Trader {
+    /// Creates the client with the number `client`, counted from 0. Its random choices follow from that number and the
+    /// plan's seed.
     pub(super) fn new(shared: Arc<LoadState>, client: u64) -> Self {
         let seed = shared.plan.seed.wrapping_mul(SEED_SPREAD).wrapping_add(client);
         Self {
@@ -197,7 +202,8 @@ impl Trader {
                     Some(format!("an acknowledged order is missing: {record}"))
                 }
                 Err(failure) => {
-                    // The service is down. Retrying each of the remaining orders would take too long.
+                    // The read has failed in spite of retries, so the service is probably down. Read the remaining
+                    // orders without retries, which would take too long.
                     budget = Duration::ZERO;
                     report.unread += 1;
                     report.fail(Request::OrderRead, format!("cannot read order {}: {failure}", record.number));

@@ -31,6 +31,7 @@ impl Credentials {
         format!(". {}", path_word(&self.0.join(VARIABLES_FILE)))
     }
 
+    /// The path of the file `name` in the folder of the credentials, as text for a command line.
     fn file(&self, name: &str) -> String {
         self.0.join(name).to_string_lossy().into_owned()
     }

@@ -11,6 +11,7 @@ use crate::{
     output::terminal::{interruptible, print_note},
 };
 
+/// Marks the error of a failed attempt to undo the fault of this replica.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot restore replica {0}")]
 struct NotRestored(ReplicaId);
@@ -25,6 +26,7 @@ pub struct FaultGuard {
 }
 
 impl FaultGuard {
+    /// Creates a guard for a cluster in which no fault has been injected yet.
     pub fn new(cluster: LocalCluster) -> Self {
         Self { cluster, faults: Mutex::default() }
     }
@@ -40,7 +42,8 @@ impl FaultGuard {
             Verb::Isolate => Verb::Heal,
             _ => Verb::Restart,
         };
-        // Recorded first, in case the command is interrupted while this runs.
+        // Record the remedy before causing the fault, so that the replica is also restored if the command is
+        // interrupted in between.
         self.faults.lock().insert(replica, remedy);
         self.cluster.act(fault, Name::Replica(replica)).await
     }

@@ -135,6 +135,7 @@ impl Folder {
         self.path.join(CREDENTIALS_FOLDER)
     }
 
+    /// Opens the file on which commands take the cluster's lock, and creates it if necessary. This does not lock it.
     fn lock_file(&self) -> Result<File> {
         let path = self.path.join("run/lock");
         let file = File::options().create(true).write(true).truncate(false).mode(0o600).open(path);
@@ -191,17 +192,20 @@ impl Folder {
         fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
     }
 
-    /// Whether a running process belongs to this directory. It does if it was started with this path, even if the
-    /// directory has been deleted since, or if its directory was moved here. A copy of a directory does not own the
-    /// processes of the original.
+    /// Whether `process` is a server of the cluster in this data directory. That is so in two cases. Either the process
+    /// was started with this directory's path, even if the directory has been deleted since. Or the directory in which
+    /// the process was started has been renamed to this path.
     fn owns(&self, process: &Running) -> bool {
         let Running { pid, label } = process;
+        // A renamed directory keeps its inode number, whereas a copy gets a new one. So a copy does not own the
+        // processes of the original. The pid file must also name the process, because inode numbers are reused.
         let is_same_directory = || fs::metadata(&self.path).is_ok_and(|own| own.ino() == label.data_inode);
         label.data == self.path || (is_same_directory() && self.last_pid(label.name) == Some(*pid))
     }
 
     /// Finds the process of this name, which may be paused. Returns `None` if there is none.
     pub(crate) fn running(&self, name: Name) -> Result<Option<Running>> {
+        // Try the pid file first, which is fast. If it is missing or out of date, search all processes.
         if let Some(pid) = self.last_pid(name)
             && let Some(process) = Running::find(pid)?
             && self.owns(&process)
@@ -222,6 +226,8 @@ impl Folder {
     pub(crate) fn note_started(&self, name: Name, pid: u32, config: &Path) -> Result<()> {
         self.forget_leader(name);
         self.write(&self.pid_file(name), &format!("{pid}\n"))?;
+        // Note the configuration's path relative to the data directory's parent if possible, so that the note stays
+        // right when both are moved together.
         let relative = self.path.parent().and_then(|parent| config.strip_prefix(parent).ok());
         self.write(&self.path.join(CONFIG_NOTE), &relative.unwrap_or(config).to_string_lossy())
     }
@@ -229,7 +235,8 @@ impl Folder {
     /// Stops a process and removes its pid file. The caller must hold the lock.
     pub(crate) async fn stop(&self, process: &Running) -> Result<()> {
         process.stop().await?;
-        // Another command may have started a new one since this one was found.
+        // Another command may have started a new process of this name meanwhile. Remove the pid file only if it still
+        // names the stopped process.
         if self.last_pid(process.label.name) == Some(process.pid) {
             let _ = fs::remove_file(self.pid_file(process.label.name));
         }
@@ -245,6 +252,7 @@ impl Folder {
         Ok(running.len())
     }
 
+    /// The file whose existence records that the user took this replica down while it was the leader.
     fn leader_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.leader"))
     }
@@ -315,6 +323,7 @@ impl Folder {
         if self.token().is_some() {
             return Ok(());
         }
+        // The secret is 128 random bits, written as two groups of 16 hexadecimal digits.
         let token = [(); 2].map(|()| format!("{:016x}", rand::random::<u64>()));
         self.write(&self.path.join(TOKEN_FILE), &token.concat())
     }
@@ -338,7 +347,8 @@ impl Folder {
             return Ok(arguments);
         }
         arguments.push("--allow-isolation".into());
-        // Only the very first start creates a cluster. Later, a replica with an empty directory must not vote.
+        // Pass `--bootstrap` only until the cluster has been ready once. Later, a replica with an empty directory has
+        // lost its data, and must not vote.
         if !self.is_bootstrapped() {
             let file = self.path.join(CLUSTER_ID_FILE);
             let id = fs::read_to_string(&file).map_err(|error| not_owner(&file, "read", &error))?;
@@ -364,7 +374,8 @@ fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> 
     for entry in fs::read_dir(folder).map_err(|error| not_owner(folder, "read", &error))? {
         let file = entry?.file_name().to_string_lossy().into_owned();
         let (stem, extension) = file.split_once('.').unwrap_or((&file, ""));
-        // A number alone names a replica only on the command line.
+        // Accept only a process's full name. A number such as `2` also parses as a replica, but is not one of our
+        // files.
         if let Some(name) = stem.parse::<Name>().ok().filter(|name| name.to_string() == stem) {
             found.push((folder.join(&file), name, extension.to_owned()));
         }
@@ -377,11 +388,12 @@ fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> 
 fn delete_directory(folder: &Path) -> io::Result<()> {
     let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| entry.file_name() != "lost+found");
-    // The marker last, so that an interrupted reset can be repeated.
+    // Delete the marker file last. It identifies the directory as ours, so an interrupted reset can be repeated.
     entries.sort_by_key(|entry| entry.file_name() == MARKER);
     for entry in entries {
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
+    // Removing the directory itself fails for a mount point or a symbolic link, which should stay anyway.
     let _ = fs::remove_dir(folder);
     Ok(())
 }

@@ -25,7 +25,8 @@ impl LocalCluster {
     pub(super) async fn isolate(&self, process: &Running) -> Result<String> {
         let name = process.label.name;
         ensure!(!process.is_paused()?, self.paused(name));
-        // Only a replica that answers has installed its handler. Before that, the signal would kill it.
+        // Signal the replica only after it has answered, which shows that it has installed its signal handler. Before
+        // that, the signal would kill the process.
         match self.is_isolated(process).await {
             Some(true) => return Ok(format!("{name} is already isolated; nothing changed")),
             Some(false) => process.isolate()?,
@@ -36,6 +37,7 @@ impl LocalCluster {
                 ))
             }
         }
+        // Wait until the replica reports that it is isolated.
         self.wait_for_isolation(process, true).await?;
         Ok(format!("isolated {name} from the other replicas"))
     }
@@ -52,6 +54,7 @@ impl LocalCluster {
     /// Ends the isolation of one replica. Returns a message for the user, or `None` if the replica was not isolated.
     async fn heal_replica(&self, process: &Running) -> Result<Option<String>> {
         let name = process.label.name;
+        // A paused replica cannot be asked, so send the signal anyway. The replica handles it when it is resumed.
         if process.is_paused()? {
             process.heal()?;
             return Ok(Some(format!("{name} is paused; when it is resumed, it is not isolated")));
@@ -59,13 +62,15 @@ impl LocalCluster {
         let Some(replica) = self.client_of(process) else { return Ok(None) };
         match replica.health().await {
             Ok(health) if health.isolated => {}
-            // A replica that does not listen yet has just started.
+            // The replica is not isolated, or it refuses connections because it has just started. Neither needs
+            // healing.
             Ok(_) | Err(Failure::Refused) => return Ok(None),
             Err(failure) => {
                 bail!(CliError::new(Exit::Unavailable, format!("cannot ask {name} ({failure}); try again")))
             }
         }
         process.heal()?;
+        // Wait until the replica reports that it is no longer isolated.
         self.wait_for_isolation(process, false).await?;
         Ok(Some(format!("reconnected {name}")))
     }

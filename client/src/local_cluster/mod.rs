@@ -105,7 +105,8 @@ impl LocalArgs {
         context.must_be_local()?;
         let config = context.config_path();
         let data = self.data.clone().unwrap_or_else(|| implied_data(&config));
-        // Two configuration files in one folder imply the same directory.
+        // Two configuration files in one folder imply the same data directory. Fail if the other file's cluster is
+        // there.
         if self.data.is_none()
             && let Some(other) = config_of(&data).filter(|other| resolved(other) != resolved(&config))
         {
@@ -154,7 +155,7 @@ impl LocalCluster {
     pub(crate) fn connected(&self) -> Result<Self> {
         let access = match Credentials::of(&self.folder) {
             Some(credentials) => Some(credentials.access()?),
-            // The shell may have the credentials of another cluster, which would turn on TLS.
+            // This cluster has no TLS. Ignore any credentials of another cluster in the shell, which would turn TLS on.
             None if tls_of(&self.context.config_path(), "operator").is_none() => Some(AccessArgs::default()),
             None => None,
         };
@@ -282,7 +283,8 @@ impl LocalCluster {
         let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while !replicas.is_empty() && Instant::now() < deadline {
-            // All at once, because a paused replica answers only with a timeout.
+            // Ask all replicas at once and take the first leader, because a request to a paused one ends only by
+            // timeout.
             let requests = replicas.iter().map(|replica| {
                 Box::pin(async move {
                     replica
@@ -434,13 +436,13 @@ impl LocalCluster {
     /// started properly but needs the user, for example because most replicas are down. Fails if the start has failed.
     async fn why_not_ready(&self, name: Name, config: &ClusterConfig, started: Instant) -> Result<Option<String>> {
         let Some(process) = self.folder.running(name)? else {
-            // Another command may be restarting it.
+            // The process is gone. Keep waiting if another command may be restarting it, and fail otherwise.
             if self.folder.is_locked()? || self.folder.running(name)?.is_some() {
                 return Ok(Some("another command is using the cluster".into()));
             }
             bail!(did_not_start(name, &self.folder));
         };
-        // Not the public listener of a frontend, which may have a certificate of another authority.
+        // Ask a frontend on its admin listener, because the public one may have a certificate of another authority.
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
         let url = self.url_of(name, listener, config).await?;
         let Err(failure) = ready(self.context.frontend.caller(), &url).await else { return Ok(None) };
@@ -451,6 +453,7 @@ impl LocalCluster {
         if process.is_paused()? {
             bail!(self.paused(name));
         }
+        // If all replicas of a cluster that was once ready are empty, the other processes can never become ready.
         if let Name::Catalog | Name::Frontend(_) = name
             && self.folder.is_bootstrapped()
             && !join_all(config.replicas.iter().map(|replica| is_joining(&self.context, config, replica.id)))
@@ -462,7 +465,7 @@ impl LocalCluster {
                 advice::command("cluster reset")
             );
         }
-        // An empty replica becomes ready only as a member, and the user cannot add it while this command waits.
+        // An empty replica becomes ready only after the user has made it a member. So stop waiting, and say how.
         if let Name::Replica(id) = name
             && is_joining(&self.context, config, id).await
         {
@@ -492,7 +495,8 @@ impl LocalCluster {
             }
             return Ok(None);
         }
-        // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.
+        // The process answers, so it has started. Stop waiting if it is isolated, or if most replicas are missing,
+        // because it cannot become ready then.
         if matches!(failure, Failure::Api(_)) {
             let isolated = self.isolated().await?;
             let reconnect =
@@ -522,7 +526,7 @@ impl LocalCluster {
         }
         let found = listeners.into_iter().find(|found| found.name == listener);
         let address = found.with_context(|| format!("{name} has no {listener} listener"))?.address;
-        // Host names are used as they are.
+        // Replace a wildcard IP address with loopback. A host name does not parse as an IP address, and stays as it is.
         let address = address.to_string().parse().map_or(address, |ip| reachable(ip).into());
         Ok(self.context.frontend.caller().url(address, ""))
     }
@@ -552,6 +556,7 @@ pub(crate) async fn is_joining(context: &Context, config: &ClusterConfig, id: Re
     health(context, config, id).await.is_some_and(|health| health.has_no_data())
 }
 
+/// Asks replica `id` for its health. Returns `None` if the configuration lacks that replica, or the request fails.
 async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Option<Health> {
     Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }

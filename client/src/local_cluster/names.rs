@@ -24,6 +24,7 @@ pub enum Name {
 }
 
 impl fmt::Display for Name {
+    /// Writes the name as files and messages use it, such as `replica-2`. The first frontend is plain `frontend`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
             Self::Replica(id) => format!("replica-{id}"),
@@ -50,6 +51,7 @@ impl<'de> Deserialize<'de> for Name {
 impl FromStr for Name {
     type Err = String;
 
+    /// Parses `catalog`, `frontend`, `frontend-N` or `replica-N`. A number alone also names a replica.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let frontend = || {
             let number = text.strip_prefix("frontend-")?.parse::<u16>().ok()?;
@@ -76,6 +78,7 @@ pub enum Target {
 impl FromStr for Target {
     type Err = String;
 
+    /// Parses the word `leader`, or else the name of a process.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text == "leader" { Ok(Self::Leader) } else { text.parse().map(Self::Process) }
     }

@@ -85,7 +85,7 @@ impl Running {
         if !self.signal(Signal::TERM)? {
             return Ok(());
         }
-        // A paused process handles SIGTERM only after SIGCONT.
+        // A paused process handles SIGTERM only when it runs again, so send SIGCONT too.
         self.signal(Signal::CONT)?;
         if let Ok(exited) = timeout(SIGNAL_TIMEOUT, self.wait_for(ProcessState::Exited)).await {
             return exited;
@@ -119,7 +119,8 @@ impl Running {
         self.signal(Signal::USR2).map(drop)
     }
 
-    /// Sends a signal and waits for its effect, so that the next command sees it.
+    /// Sends a signal, and waits until the process has the given `state` or has exited. So the user's next command sees
+    /// the effect of the signal.
     async fn change(&self, signal: Signal, state: ProcessState) -> Result<()> {
         if !self.signal(signal)? {
             return Ok(());

@@ -103,7 +103,8 @@ impl Server {
             let mut users = Running::all()?;
             let overlaps = |used: &Listener| used.is_reached_at(address) || listener.is_reached_at(&used.address);
             users.retain(|user| shares_namespace(user.pid, "net") && user.label.listeners.iter().any(overlaps));
-            // A restart stops this one first.
+            // The port may be used by the running process that this server replaces. A restart stops that process
+            // first.
             if users.iter().any(|user| user.label.data == folder.path && user.label.name == self.name) {
                 continue;
             }
@@ -167,7 +168,7 @@ impl Server {
         let pid = child.id().context("a running child has a pid")?;
         let found = async {
             folder.note_started(name, pid, &self.config)?;
-            // The system shows the label only after it has loaded the program.
+            // The system shows the label only after it has loaded the program, so poll until the process can be found.
             let deadline = Instant::now() + READY_TIMEOUT;
             loop {
                 if let Some(process) = Running::find(pid)? {
@@ -179,6 +180,7 @@ impl Server {
             }
         }
         .await;
+        // Kill a child that could not be recorded or found, because later commands might not be able to stop it.
         if found.is_err() {
             let _ = child.start_kill();
         }

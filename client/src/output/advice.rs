@@ -126,6 +126,7 @@ impl Command {
 }
 
 impl fmt::Display for Command {
+    /// Writes the whole line: the program, the subcommand, the flags that select the cluster, and then the arguments.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", *PROGRAM, self.words)?;
         // `bazaar cluster` finds its processes through the data directory. The other commands connect to a URL.

@@ -98,6 +98,7 @@ impl Axis {
     fn linear(label: &'static str, max: f64) -> Self {
         let max = if max.is_finite() && max > 0.0 { max } else { 1.0 };
         let step = round_step(max / TICKS);
+        // Labels get as many decimals as the step needs. Subtracting 1e-9 keeps a rounding error from adding a tick.
         let decimals = (-step.log10().floor()).max(0.0) as usize;
         let ticks = (0..=(max / step - 1e-9).ceil() as u32).map(|index| f64::from(index) * step);
         Self { label, ticks: ticks.map(|at| (at, format!("{at:.decimals$}"))).collect() }
@@ -105,6 +106,7 @@ impl Axis {
 
     /// The position of a value on the axis, from 0 to 1.
     fn position(&self, value: f64) -> f64 {
+        // The first element of a tick is its value, and the second is its label.
         let first = self.ticks[0].0;
         let last = self.ticks[self.ticks.len() - 1].0;
         ((value - first) / (last - first)).clamp(0.0, 1.0)
@@ -127,6 +129,7 @@ pub struct Period {
     pub to: f64,
 }
 
+/// A line chart with a title, two axes, and optionally some shaded periods.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chart {
     title: String,
@@ -144,7 +147,7 @@ impl Chart {
         Self { title, x: Axis::linear(x_label, right), y: Axis::linear(y_label, top), lines, periods: Vec::new() }
     }
 
-    /// The axes and lines.
+    /// Draws the chart without its title and legend: the axes, the shaded periods and the lines.
     fn plot(&self) -> Markup {
         html! {
             (self.grid())
@@ -164,6 +167,7 @@ impl Chart {
         }
     }
 
+    /// Draws the horizontal grid lines, the ticks of the x axis, and the labels of both axes.
     fn grid(&self) -> Markup {
         let right = WIDTH - RIGHT;
         let bottom = HEIGHT - BOTTOM;
@@ -186,6 +190,8 @@ impl Chart {
         }
     }
 
+    /// Draws one series as a line. If it has few points, each also gets a marker that shows its value under the
+    /// pointer.
     fn line(&self, line: &Series) -> Markup {
         let places = line.points.iter().map(|(x, y)| format!("{},{}", self.x_of(*x), self.y_of(*y)));
         let places: Vec<String> = places.collect();

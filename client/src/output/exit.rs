@@ -35,6 +35,7 @@ pub enum Failure {
     },
 }
 
+/// Describes a failed TLS handshake, and says which flags to check. An alert means that the server has rejected us.
 fn tls_text(error: &rustls::Error) -> String {
     let next = "use the operator's --config, or check --certificate";
     match error {
@@ -46,6 +47,7 @@ fn tls_text(error: &rustls::Error) -> String {
     }
 }
 
+/// Describes an error response of a bazaar process. If access was denied, the text also says which flags to check.
 fn api_text(error: &ApiError) -> String {
     let why = &error.message;
     match error.kind {
@@ -80,14 +82,15 @@ impl Failure {
     /// request may have had the same idempotency key.
     pub fn leaves_trade_unknown(&self, may_be_retry: bool) -> bool {
         match self {
-            // The server did not see this attempt.
+            // The server did not see this attempt, so only an earlier attempt can have made the trade.
             Self::Refused | Self::Untrusted(_) => may_be_retry,
-            // The frontend may have received the trade.
+            // The frontend may have received the trade, so the outcome is unknown.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
             Self::Api(error) => match error.code {
-                // A leader has looked up the key. A server without the route also answers 404.
+                // These rejections are final, because a leader has looked up the key. The exception is a plain
+                // `NotFound`, which means that the server lacks the route.
                 404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
-                // The leader has found that the basket or order belongs to another token.
+                // The leader has found that the basket or order belongs to another token, so nothing has happened.
                 403 if error.outcome == Some(CommitStatus::NotApplied) => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
@@ -99,6 +102,7 @@ impl Failure {
 }
 
 impl From<reqwest::Error> for Failure {
+    /// Classifies an error of the HTTP client in the same way as the servers classify theirs.
     fn from(error: reqwest::Error) -> Self {
         match CallError::from(error) {
             CallError::Refused => Self::Refused,
@@ -127,6 +131,7 @@ impl Exit {
     pub const ALL: [Self; 7] =
         [Self::Success, Self::Failed, Self::Usage, Self::Unavailable, Self::Unknown, Self::Refused, Self::Interrupted];
 
+    /// The exit code of the process.
     pub fn code(self) -> u8 {
         match self {
             Self::Success => 0,
@@ -170,11 +175,12 @@ impl From<Exit> for ExitCode {
 }
 
 impl From<&Failure> for Exit {
+    /// Chooses the exit code of a command that ends because of this failed request.
     fn from(failure: &Failure) -> Self {
         match failure {
             Failure::Refused | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
             Failure::Api(error) => Self::from(error),
-            // A proxy answers with these when it cannot reach the frontend.
+            // A proxy answers with these statuses when it cannot reach the frontend, so a later attempt may succeed.
             Failure::Foreign { status: 502..=504, .. } => Self::Unavailable,
             Failure::Untrusted(rustls::Error::AlertReceived(_)) => Self::Refused,
             Failure::Foreign { .. } | Failure::Untrusted(_) => Self::Failed,
@@ -183,6 +189,8 @@ impl From<&Failure> for Exit {
 }
 
 impl From<&ApiError> for Exit {
+    /// Chooses the exit code for an error response, mostly by its HTTP status. 504 means that the outcome is unknown.
+    /// 421 means that the request has reached the wrong process, which is temporary unless that is in another cluster.
     fn from(error: &ApiError) -> Self {
         match error.code {
             504 => Self::Unknown,
@@ -209,6 +217,7 @@ pub struct CliError {
 }
 
 impl CliError {
+    /// Creates an error with this exit code and message, and without details of a request.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, kind: None, key: None, fields: Box::default(), message: message.into() }
     }

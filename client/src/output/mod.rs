@@ -71,7 +71,7 @@ impl Printer {
         if let Ok(done) = timeout(SILENCE_MAX, &mut work).await {
             return done;
         }
-        // With JSON output, programs read standard error.
+        // Print no note with JSON output, because a program may then parse standard error as JSON.
         if self.format == Format::Table {
             terminal::print_note(&format!("waiting for {what}"));
         }
@@ -106,6 +106,7 @@ impl Printer {
     }
 }
 
+/// Formats a report as indented JSON.
 fn json(report: &impl Serialize) -> String {
     serde_json::to_string_pretty(report).expect("a report has text keys and finite numbers")
 }
@@ -134,6 +135,7 @@ pub fn table_text(table: &Table) -> String {
 /// Breaks a text between words into lines of at most `width` characters. A longer word gets a line of its own.
 pub fn wrapped(text: &str, width: usize) -> String {
     let mut lines = String::new();
+    // `used` is the number of characters in the current line.
     let mut used = 0;
     for word in text.split_whitespace() {
         let length = word.chars().count();
@@ -169,6 +171,7 @@ pub fn write_json(folder: &Path, name: &str, report: &impl Serialize) -> Result<
     write_file(folder, name, json(report) + "\n")
 }
 
+/// Creates or overwrites the file `name` in `folder`. An error names the path.
 pub fn write_file(folder: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<()> {
     let path = folder.join(name);
     std::fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))

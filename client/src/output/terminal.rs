@@ -50,11 +50,13 @@ impl Colour {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
         let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal() && !is_dumb_terminal());
-        // The table library reads NO_COLOR too, but the flag takes precedence over it.
+        // The table library reads NO_COLOR by itself. Override its decision, because `--color` takes precedence.
         crossterm::style::force_color_output(wanted);
         wanted
     }
 
+    /// Decides whether to use colours. Only `Auto` looks at the arguments, which say whether `NO_COLOR` is set, whether
+    /// `CLICOLOR_FORCE` is set, and whether the output is a terminal that can show colours.
     fn resolve(self, no_color: bool, forced: bool, is_terminal: bool) -> bool {
         match self {
             Self::Always => true,
@@ -111,9 +113,11 @@ pub async fn confirm(question: &str) -> Result<bool> {
 
 /// The next line of standard input, or `None` at its end.
 pub async fn read_line() -> Option<String> {
-    // A blocking read cannot be cancelled. On a thread of the runtime, it would keep the process alive after Ctrl-C.
+    // Read on a detached thread. A blocking read cannot be cancelled, so on a thread of the runtime it would keep the
+    // process alive after Ctrl-C.
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+    // The result is `None` if the thread has died, the input has ended, or the read has failed.
     receiver.await.ok()??.ok()
 }
 
@@ -134,6 +138,8 @@ pub fn live_line(format: Format) -> ProgressBar {
     line
 }
 
+/// Chooses where progress is drawn: on standard error if the output is text and that is a capable terminal, and nowhere
+/// otherwise.
 fn draw_target(format: Format) -> ProgressDrawTarget {
     if format == Format::Table && io::stderr().is_terminal() && !is_dumb_terminal() {
         ProgressDrawTarget::stderr()
@@ -147,12 +153,14 @@ fn draw_target(format: Format) -> ProgressDrawTarget {
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    /// `None` if SIGHUP is ignored, as under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl Signals {
+    /// Installs the signal handlers. From now on, these signals no longer end the process, and `next` reports them.
     pub(crate) fn handle() -> Result<Self> {
-        // A handler would undo `nohup`.
+        // Under `nohup`, SIGHUP is ignored. Install no handler in that case, because a handler would undo that.
         let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())) };
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
@@ -166,7 +174,7 @@ impl Signals {
         let hung_up = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
             _ = self.interrupt.recv() => {
-                // Ends the line in which the terminal shows ^C.
+                // Print a newline, to end the line in which the terminal shows ^C.
                 print_hint("");
                 SignalKind::interrupt()
             }

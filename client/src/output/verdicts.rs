@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::output::{Report, table, table_text, verdict_cell};
 
-/// The most problems that one row lists. Further problems are only counted.
+/// The maximum number of problems that one row lists. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 3;
 
 /// The result of one check.
@@ -17,10 +17,12 @@ pub struct Row {
 }
 
 impl Row {
+    /// Creates the row of a check that has passed. `details` says what was compared.
     pub fn pass(name: &str, details: impl Into<String>) -> Self {
         Self { name: name.into(), passed: true, details: details.into() }
     }
 
+    /// Creates the row of a check that has failed. `details` says what is wrong.
     pub fn fail(name: &str, details: impl Into<String>) -> Self {
         Self { name: name.into(), passed: false, details: details.into() }
     }
@@ -39,6 +41,7 @@ impl Row {
     }
 }
 
+/// The results of a list of checks, as `bazaar check` prints them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CheckReport {
     pub checks: Vec<Row>,

@@ -275,7 +275,7 @@ impl Experiment<'_> {
             rounds.push(self.round(number, stocks.clone()).await?);
         }
         // The clients have verified their orders after each round, but a later round could have lost them. So check the
-        // recorded orders of all rounds again, together with all other data.
+        // recorded orders of all rounds again, together with all other data. `false` requires every replica to answer.
         progress.set_message("comparing all copies of the data");
         let comparison = CheckReport::new(check::rows(self.context, Some(&self.records), false).await?);
         progress.finish_and_clear();

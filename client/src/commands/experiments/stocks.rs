@@ -238,7 +238,8 @@ impl<'a> OwnStocks<'a> {
             let name = StockName::new(&format!("{PREFIX}{number:0RANDOM_DIGITS$x}"))?;
             let change = ListingChange::list(Cents::new(100)?, QUANTITY);
             let result = self.change(name, change).await.result;
-            // A request with an unknown outcome may have added the stock, so it must be removed too.
+            // A request with an unknown outcome may have added the stock, so that stock must be removed too. `false`
+            // says that the request's key is new, and was not used by an earlier command.
             if result.is_ok() || result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
                 self.names.push(name);
             }

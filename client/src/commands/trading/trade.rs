@@ -90,7 +90,7 @@ pub struct ReturnArgs {
 
 /// Parses the quantity of a trade. The error names the valid range.
 pub(super) fn parse_quantity(text: &str) -> Result<Quantity, String> {
-    // 0 is invalid too, so text that is not a number gets the same error.
+    // Text that is not a number becomes 0. That is an invalid quantity too, so both get the same error.
     Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
 }
 
@@ -104,7 +104,9 @@ struct TradeReport {
     cluster_id: Option<String>,
     first: OrderView,
     last: OrderView,
+    /// The number of trades that made a new order.
     accepted: u64,
+    /// The number of trades that were answered with an existing order, because their key had been used before.
     replayed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<Repeated>,
@@ -154,7 +156,7 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
         };
         replayed += u64::from(was_replay);
         accepted += u64::from(!was_replay);
-        // The last trade is printed with the report.
+        // Print each trade as it happens, except the last one, which the report below prints.
         if left > 0 && context.printer.format == Format::Table {
             print_line(line(&order, was_replay));
         }
@@ -177,6 +179,7 @@ impl Report for Receipt<OrderView> {
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(args.key);
     let frontend = context.frontend.of_cluster(args.number.cluster);
+    // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = ReturnBody { quantity: args.quantity, restock: args.no_restock.then_some(false) };
     let request = frontend.return_order(&change.key, args.number.number, &body);
     change.print(context, &change.send_to_frontend(context, request).await?)

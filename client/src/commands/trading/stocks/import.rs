@@ -259,7 +259,7 @@ impl ImportReport {
         }
         let listing = Listing::new(key, name, ListingChange::Update(update));
         // Try the change locally with the rules that the replicas use, to learn the new values or the reason for a
-        // rejection.
+        // rejection. The 1 is the total number of stocks, which matters only for adding one.
         let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, on_hand) };
         let new = decide_listing(Some(&old), 1, &listing)?;
         self.updated.insert(name, differences(&old, &new));
