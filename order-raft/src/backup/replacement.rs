@@ -72,6 +72,7 @@ pub(crate) async fn obtain(
 ) -> Result<()> {
     let folder = data.join(REPLACEMENT_FOLDER);
     let through = request.through;
+    // Whether an earlier attempt has left a replacement that includes the log index `through`.
     let reaches = move || {
         let position = if folder.exists() { StateDb::position_in(&folder).ok() } else { None };
         position.and_then(|position| position.last_applied).is_some_and(|last| last.index >= through)
@@ -80,7 +81,8 @@ pub(crate) async fn obtain(
     if has_one {
         return Ok(());
     }
-    // All are asked at once. One whose disk hangs looks like one with a large state, and must not hold up the others.
+    // Ask all other replicas at once. A replica whose disk hangs looks like one with a large state, and must not hold
+    // up the others.
     let ask = async |replica: &ReplicaConfig, pause| {
         sleep(pause).await;
         (replica.id, request_state(&caller.url(&replica.admin, ""), caller, request).await)
@@ -97,9 +99,11 @@ pub(crate) async fn obtain(
         };
         refusals.insert(from, format!("replica {from}: {error:#}"));
         if has_sent {
-            // Nobody has read the other responses meanwhile, so their senders may have given up. They go first now.
+            // The download has failed. Nobody has read the other replicas' responses meanwhile, so they may have given
+            // up. Ask them again.
             asked = others.values().filter(|it| it.id != from).map(|replica| ask(replica, ASK_AGAIN_AFTER)).collect();
         }
+        // Ask this replica again too. After a failed download it waits twice as long, so that the others go first.
         asked.push(ask(others[&from], ASK_AGAIN_AFTER * (1 + u32::from(has_sent))));
     }
     discard(data).await?;
@@ -122,6 +126,7 @@ pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
     if log.first != Some(0) {
         return Ok(false);
     }
+    // Opening a database that does not exist creates an empty one.
     drop(StateDb::open(&draft.path, Faults::new(None))?);
     complete(&draft, data).map(|()| true)
 }
@@ -168,6 +173,7 @@ async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRe
     let request = request.clone();
     let unpacking = offload(move || unpack(BodyReader { receiver, rest: Bytes::new() }, &data, &request));
     let (received, unpacked) = tokio::join!(receiving, unpacking);
+    // A broken download also makes the unpacking fail, so report the download's error first.
     received.and(unpacked)
 }
 
@@ -195,7 +201,7 @@ fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
 /// orders, and then the damaged files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
-    // The damage can hide even the totals.
+    // If the damage makes even this replica's totals unreadable, there is nothing to compare with. Accept the draft.
     let Ok(own) = own() else { return Ok(()) };
     // If the fetched state has fewer orders, it cannot be compared here. It is checked against the log later.
     let theirs = StateDb::open_read_only(&draft.path)?.digest_at(own.orders)?;
@@ -206,10 +212,12 @@ fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
 /// Lets a blocking thread read the body of an HTTP response, whose chunks an async task passes through a channel.
 struct BodyReader {
     receiver: mpsc::Receiver<Bytes>,
+    /// The part of the current chunk that has not been read yet.
     rest: Bytes,
 }
 
 impl Read for BodyReader {
+    /// Blocks until bytes of the body are available. Returns 0, the end of the body, once the channel has closed.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };

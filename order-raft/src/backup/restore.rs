@@ -97,6 +97,7 @@ fn initial_membership(config: &ClusterConfig, last_applied: LogId) -> StoredMemb
     StoredMembership::new(Some(last_applied), membership)
 }
 
+/// The name of a replica's data directory inside the directory of the new cluster.
 fn replica_folder(replica: ReplicaId) -> String {
     format!("replica-{replica}")
 }
@@ -113,7 +114,7 @@ fn make_replica(
     let data = DataDir::open(&root.join(replica_folder(replica)), DATA_KIND, DATA_FORMAT)?;
     bootstrap_from(data.path(), state)?;
     let owner = LogOwner { cluster_id: cluster_id.to_owned(), id: RaftId::initial(replica) };
-    // Failures are also returned as errors.
+    // The callback for fatal faults can be empty, because the calls below also return each failure as an error.
     let mut log = LogStore::open(&data.path().join(LOG_FOLDER), |_fault| {})?;
     block_on(log.continue_after(last_applied, owner.id)).context("cannot write its Raft log")?;
     block_on(log.claim(&owner)).context("cannot write its Raft log")?;
@@ -231,6 +232,7 @@ impl DraftDir {
 }
 
 impl Drop for DraftDir {
+    /// Deletes what is left in the draft directory. After a failure, also deletes the target if `begin` has created it.
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(folder = %self.path.display(), %error, "cannot delete an unfinished restore");

@@ -42,7 +42,7 @@ use crate::{
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
-/// Most log entries in a response.
+/// The maximum number of log entries in a response.
 const LOG_ENTRIES_MAX: usize = 1_000;
 
 type Shared = State<Arc<Admin>>;
@@ -96,7 +96,7 @@ fn store_failed(fault: Fault) -> ApiFailure {
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailure> {
-    // On another thread, so that a slow disk does not delay heartbeats.
+    // Measure the files on another thread, so that a slow disk does not delay heartbeats.
     let shared = Arc::clone(&admin);
     let measured = spawn_blocking(move || disk(&shared)).await;
     let disk = measured.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
@@ -106,7 +106,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
     let leads = status.role == bazaar_protocol::api::Role::Leader;
     let mut members = admin.node.members().members;
     if !leads {
-        // A follower does not even know its own lag.
+        // Only the leader knows the lags. A follower does not even know its own, so it shows none.
         members.iter_mut().for_each(|member| (member.lag, member.lag_ms) = (None, None));
     }
     let last = metrics.last_log_index;
@@ -146,11 +146,12 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
 
 /// Measures how much disk space the log and the state take. Blocks.
 fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
-    // All files, because the newest entries are only in RocksDB's write-ahead log. A file can vanish meanwhile.
+    // Count all files of the log, because the newest entries are only in RocksDB's write-ahead log. Skip a file that is
+    // deleted meanwhile.
     let files = fs::read_dir(admin.data.join(LOG_FOLDER)).into_iter().flatten();
     let log_bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
     let state_bytes = admin.state.file_bytes().map_err(store_failed)?;
-    // The newest orders are only in the log and in memory, so they must not count.
+    // For the size per order, count only the orders in the state's files. The newest ones take no space there yet.
     let orders = admin.state.orders_in_files().map_err(store_failed)?;
     Ok(DiskView { log_bytes, state_bytes, state_bytes_per_order: state_bytes.checked_div(orders) })
 }
@@ -247,7 +248,8 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>, ApiFailure> {
-    // An audit takes long. With `offload`, reads would wait for it; without this lock, several could take all cores.
+    // An audit takes long, so it does not use `offload`, where reads would wait behind it. This lock allows one audit
+    // at a time, because several could take all cores.
     static RUNNING: Mutex<()> = Mutex::const_new(());
     let running = RUNNING.lock().await;
     let findings = spawn_blocking(move || {
@@ -320,7 +322,7 @@ async fn change_members(
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Members>>, ApiFailure> {
     match &change {
-        // Quoted and escaped, because nobody has checked the address yet.
+        // The address is logged quoted and escaped, because nobody has checked it yet.
         MemberChange::Add { id, peers, .. } => requester.log(format_args!("add replica {id} at {peers:?}")),
         MemberChange::Promote { id } => requester.log(format_args!("promote replica {id}")),
         MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
@@ -422,7 +424,7 @@ async fn transfer(
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
     requester.log(format_args!("transfer the leadership to replica {}", body.to));
-    // The request is a repetition, and has reached the former leader.
+    // The target already leads, for example because the client has repeated its request. Report success.
     if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
         return Ok(JsonResponse(Data { data: body }));
     }
@@ -438,7 +440,7 @@ async fn transfer(
     if let Some(problem) = admin.node.why_not_working(&report, to) {
         return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
-    // In a separate task, so that it continues if the client disconnects.
+    // Run the transfer in a separate task, so that it continues if the client disconnects.
     let transfer = tokio::spawn(async move { admin.node.hand_over_to(to, "requested by an operator").await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     Ok(JsonResponse(Data { data: body }))

@@ -42,7 +42,7 @@ use crate::{
 const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const REQUEST_BYTES_MAX: usize = 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// The most chunks that are read from the disk before the client has taken them.
+/// The maximum number of chunks that have been read from the disk and wait for the client to take them.
 const CHUNKS_WAITING_MAX: usize = 4;
 /// A stalled client is disconnected after this time, because its checkpoint occupies disk space and blocks other
 /// backups.
@@ -59,6 +59,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// The state of the running replica to which `admin` belongs.
     pub(super) fn of(admin: &Admin) -> Self {
         let cluster_id = admin.node.cluster_id().to_owned();
         Self { state: Arc::clone(&admin.state), cluster_id, replica: admin.node.id() }
@@ -117,7 +118,7 @@ async fn lend(
     }
     let state = Arc::clone(&source.state);
     let size = move || match state.file_bytes()? {
-        // That does not count what is still in memory.
+        // The files fit, but the newest data is still in memory. Write that data to files, and measure again.
         bytes if bytes <= request.bytes_max => state.save().and_then(|()| state.file_bytes()),
         bytes => Ok(bytes),
     };
@@ -151,7 +152,8 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     let checkpoint = checkpoint.ok_or_else(|| {
         ApiFailure::new(ErrorKind::Overloaded, "another backup of this replica is in progress; try again later")
     })?;
-    // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
+    // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a damaged file
+    // would go unnoticed until a restore fails.
     if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
         source.state.note_old_damage(damage.clone());
         return Err(failed(&damage.into()));
@@ -188,6 +190,7 @@ fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
 /// trailer, and `bazaar backup` rejects it.
 async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
     loop {
+        // Reading blocks, so `outgoing` moves to another thread and comes back with the chunk.
         let read = spawn_blocking(move || (next_chunk(&mut outgoing.archive), outgoing)).await;
         let Ok((chunk, rest)) = read else { return };
         outgoing = rest;
@@ -197,6 +200,7 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
         }
         let was_error = chunk.is_err();
         let sent = timeout(CLIENT_IDLE_TIMEOUT, chunks.send(chunk)).await;
+        // `Ok(Ok(()))` means that the chunk was queued: the timeout has not expired, and the client is still there.
         if was_error || !matches!(sent, Ok(Ok(()))) {
             tracing::warn!("a backup was not sent completely");
             break;

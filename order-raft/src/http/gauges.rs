@@ -53,6 +53,7 @@ fn update_status(admin: &Admin) {
 
 /// Sets the gauges for the lag of each other member. They are NaN unless this replica leads and knows the lag.
 fn update_members(node: &Node) {
+    // Every member for which a gauge has ever been set.
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
     let leads = node.status().role == Role::Leader;
     let others: Vec<_> = node.members().members.into_iter().filter(|member| member.id != node.id()).collect();

@@ -31,12 +31,14 @@ use crate::node::Node;
 
 /// The most links from frontends and the catalog that may be open at once. Each frontend needs two.
 const LINKS_MAX: usize = 2_048;
-/// Most concurrent calls per link. A frontend has far fewer, because it puts its requests into batches.
+/// The maximum number of concurrent calls on one link. A frontend makes far fewer, because it puts its requests into
+/// batches.
 const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
 /// What the handlers that accept links share.
 struct Links {
     node: Arc<Node>,
+    /// Limits the number of open links for calls. Each such link holds one slot.
     slots: Pool,
     closing: CancellationToken,
 }
@@ -64,6 +66,7 @@ async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Re
 /// Accepts a link over which a frontend or the catalog sends operations and queries, and starts a task that serves it.
 async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let node = Arc::clone(&links.node);
+    // Record which cluster the caller expects, before the next line can reject the caller for expecting another one.
     node.witnesses.note(&request, node.id());
     let hello = Hello::<ClientHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
@@ -91,7 +94,9 @@ impl LinkedClient {
     async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
         let mut calls = FuturesUnordered::new();
         let mut status = self.node.watch_report();
+        // Treat the current status as a change, so that a client that wants the status gets it at once.
         status.mark_changed();
+        // A frontend's public address. It stays `None` until a health check names one.
         let mut public = None;
         let last_state = loop {
             let received = tokio::select! {
@@ -142,7 +147,7 @@ impl LinkedClient {
                 self.link.reply(caller, &self.submit(operations).await.map_err(Refusal::from));
             }
             ToReplica::Read(queries, caller) => {
-                // In a box, because this future is much larger than that of a trade.
+                // This future is much larger than that of a trade. Box it, so that it does not enlarge every call.
                 self.link.reply(caller, &Box::pin(self.read(&queries)).await.map_err(Refusal::from));
             }
             ToReplica::CheckHealth { .. } | ToReplica::Lead | ToReplica::Leave => unreachable!("these are not calls"),
@@ -151,7 +156,7 @@ impl LinkedClient {
 
     /// Submits the operations that have arrived over this link. The catalog may submit only changes of listings.
     async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
-        // Only frontends check the tokens of those who trade.
+        // Only frontends check the tokens of those who trade, so the catalog must not be able to submit trades.
         if self.who == Identity::Catalog
             && operations.iter().any(|operation| !matches!(operation, Operation::Listing(_)))
         {

@@ -17,6 +17,7 @@ const DEPTH_MAX: usize = 3;
 pub(super) struct Outline<T>(pub(super) T);
 
 impl<T: Serialize> Outline<T> {
+    /// Serializes the value as JSON, with line breaks in the outer levels and a newline at the end.
     fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         let mut serializer = Serializer::with_formatter(&mut text, Lines::default());
@@ -35,6 +36,7 @@ impl<T: Serialize> IntoResponse for Outline<T> {
 /// A JSON formatter that starts a new, indented line for each field or item of the outer levels.
 #[derive(Default)]
 struct Lines {
+    /// The number of objects and lists that are open at the current position.
     depth: usize,
 }
 

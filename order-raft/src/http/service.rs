@@ -81,6 +81,7 @@ struct Ping {
     port: u16,
 }
 
+/// Handles `GET /ping`: shows that the process is alive, and returns the replica's number and service port.
 async fn ping(State(node): Shared) -> impl IntoResponse {
     axum::Json(Ping { id: node.id(), port: node.service_port() })
 }
@@ -170,6 +171,8 @@ async fn submit_trades(State(node): Shared, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
     match answer_trades(&node, request).await {
         Ok(response) => response,
+        // If the client chose the key, an earlier request with that key may have succeeded. So the error must not claim
+        // that the trade did not happen.
         Err(failure) if may_be_retry => failure.undecided(true).into_response(),
         Err(failure) => failure.into_response(),
     }
@@ -209,6 +212,7 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
         let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
+        // `trade_result` returns whether the trade was a repetition, and its result. A batch shows only the result.
         let answers: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).1.into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());
@@ -261,7 +265,7 @@ async fn order(
     request_headers: HeaderMap,
 ) -> Result<JsonResponse<Data<OrderView>>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
-    // `parse` would also accept '+7'.
+    // Reject a leading plus sign, as in '+7', which `parse` alone would accept.
     let Some(number) = number.parse().ok().filter(|_| !number.starts_with('+')) else {
         return Err(ApiFailure::invalid("an order number must be a whole number"));
     };

@@ -67,8 +67,9 @@ impl Identity {
                     );
                     return Err(mismatch);
                 }
-                // The log is created only after the cluster is recorded, so no crash leaves this state. If the replica
-                // waited like a new one, it could carry its log into another cluster.
+                // The log is created only after the cluster is recorded, so a log without a cluster id means damage,
+                // not a crash. If the replica waited to join like a new one, it could carry its log into another
+                // cluster.
                 if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
                     bail!(Fault::damaged(format!(
                         "{} names no cluster, but the replica has a Raft log",
@@ -80,7 +81,8 @@ impl Identity {
                     .ok_or_else(|| Fault::damaged(format!("{} is damaged: implausible start count", file.display())))?;
                 Self { starts, ..found }
             }
-            // The identity is written before these files, so it was lost. A new one would not fit the log.
+            // The directory has a log, a sync mark or a state, which are all created after the identity file. So that
+            // file was lost. Report damage, because a new identity would not fit the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
                 bail!(Fault::damaged(format!("{} is missing, but the replica has other files", file.display())))
             }
@@ -186,6 +188,7 @@ impl Identity {
         Ok(())
     }
 
+    /// Durably writes this identity to the file `identity.json` in the data directory `data`.
     fn save(&self, data: &Path) -> Result<()> {
         let file = data.join(IDENTITY_FILE);
         let text = serde_json::to_vec_pretty(self).expect("an identity is plain JSON");

@@ -50,7 +50,8 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     while let Some(reply) = replies.next().await {
         match reply {
             Ok(reply) => return Ok(reply),
-            // Only a leader's response explains more. A replica without data does not have this route.
+            // The errors listed here come from replicas that cannot act as the leader; `NotFound` comes from one
+            // without data, which lacks this route. Any other error is the leader's reason, so show that.
             Err(CallError::Api(error))
                 if !matches!(
                     error.kind,

@@ -60,6 +60,8 @@ pub(crate) fn quorum_value<T: Ord + Copy>(
     for voters in membership.membership().get_joint_config() {
         let mut values: Vec<T> = voters.iter().filter_map(|id| value(*id)).collect();
         values.sort_unstable();
+        // The value at `len / 2` completes a majority of this set of voters. During a membership change there are two
+        // sets, and both need a majority, so keep the higher value.
         result = result.max(Some(*values.get(voters.len() / 2)?));
     }
     result

@@ -38,7 +38,8 @@ impl Witnesses {
         let Ok(hello) = Hello::<ClientHello>::of_any_cluster(request, Identity::Replica(own)) else { return };
         let witness = match hello.from {
             Identity::Catalog => Witness::Catalog,
-            // A frontend that has just started knows nothing, and must not hide one that does.
+            // A frontend that has just started names no cluster. Ignore it, or it would overwrite the record of a
+            // frontend that does name one.
             Identity::Frontend if hello.cluster.is_some() => Witness::Frontend,
             _ => return,
         };
@@ -52,6 +53,7 @@ impl Witnesses {
 
     /// The cluster that a process of this kind has named within the last few seconds, if any.
     pub(crate) fn expected_by(&self, witness: Witness) -> Option<String> {
+        // A recorded call is a pair: the cluster that was named (`.0`), and the time of the call.
         self.0.lock().get(&witness).filter(|(_, at)| at.elapsed() < FORGET_AFTER)?.0.clone()
     }
 

@@ -117,12 +117,14 @@ pub(crate) fn free_copy_folder(data: &Path) -> Result<PathBuf> {
     })
 }
 
-/// Whether a repair has finished with this folder `damaged-N`. A repair moves the file with the reason there last.
+/// Whether a repair has finished filling the folder `copy`, one of the folders `damaged-N`. The last step of a repair
+/// moves `REASON_FILE` into that folder.
 fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }
 
-/// The number of folders with the files of earlier repairs.
+/// Counts the finished repairs in the data directory `data`. Each repair leaves a folder `damaged-N` with a copy of the
+/// damaged files, until an operator removes it.
 pub(crate) fn copies(data: &Path) -> usize {
     copy_folders(data).filter(|folder| is_complete(folder)).count()
 }

@@ -27,7 +27,7 @@ const FILE: &str = "events.jsonl";
 const EVENTS_MAX: usize = 1_000;
 /// When the file reaches this many lines, it is rewritten with only the newest [`EVENTS_MAX`] events.
 const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
-/// The most events that may wait to be written. Further ones are not queued for the file, and stay in memory.
+/// The maximum number of events that may wait to be written to the file. Further events are kept only in memory.
 const UNWRITTEN_MAX: usize = 256;
 /// How long shutdown waits for the last events to be written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl Events {
         let file = EventFile { path, newest: ring.clone(), open: None };
         let (writer, unwritten) = sync_channel(UNWRITTEN_MAX);
         let (writing, written) = channel();
-        // A slow disk must not delay an election.
+        // A separate thread writes the file, so that a slow disk does not delay an election.
         let thread = std::thread::Builder::new().name("events".into());
         if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
             tracing::warn!(%error, "cannot start the thread that writes events");
@@ -86,6 +86,8 @@ impl Events {
 }
 
 impl Drop for Events {
+    /// Closes the queue, which ends the writing thread, and waits up to `LAST_TIMEOUT` for the last events to be
+    /// written.
     fn drop(&mut self) {
         self.writer = None;
         // The thread sends nothing; the channel disconnects when it ends.
@@ -132,7 +134,8 @@ struct EventFile {
 }
 
 impl EventFile {
-    /// Writes events until the channel closes. Dropping `_writing` signals the end.
+    /// Writes the events from `unwritten` until that channel closes. Returning drops `_writing`, which tells the `Drop`
+    /// of `Events` that this thread has finished.
     fn run(mut self, unwritten: &Receiver<RaftEvent>, _writing: Sender<()>) {
         while let Ok(event) = unwritten.recv() {
             if let Err(error) = self.write(event) {
@@ -190,7 +193,7 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
         });
     }
     if after.role == Role::Candidate && before.term != after.term {
-        // Its last election has failed.
+        // The replica is still a candidate, but in a new term: its last election has failed, and it has begun another.
         return Some(EventDetails::StoodForElection);
     }
     if before.leader != leader && after.role != Role::Leader {

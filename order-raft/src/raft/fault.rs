@@ -53,6 +53,7 @@ impl Fault {
     pub fn within(error: &anyhow::Error) -> Option<Self> {
         let mut message = String::new();
         for cause in error.chain() {
+            // A fault can be the cause itself, or be wrapped in an `io::Error`.
             let wrapped = cause.downcast_ref::<io::Error>().and_then(|error| error.get_ref()?.downcast_ref());
             if let Some(fault) = cause.downcast_ref::<Self>().or(wrapped) {
                 return Some(Self::new(fault.kind, message + &fault.message));
@@ -76,6 +77,7 @@ impl Fault {
 }
 
 impl fmt::Display for Fault {
+    /// Writes the message, followed by advice for the operator if the disk is the cause.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
         match self.kind {
@@ -99,6 +101,7 @@ impl From<Fault> for io::Error {
 }
 
 impl From<io::Error> for Fault {
+    /// Unwraps the fault that `error` carries, if any. Any other error becomes a fault of the kind `NoSpace` or `Io`.
     fn from(error: io::Error) -> Self {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         match error.downcast::<Self>() {
@@ -112,6 +115,7 @@ impl From<io::Error> for Fault {
 }
 
 impl From<&DecodeError> for Fault {
+    /// A record of a version that this program does not know is incompatible. Any other undecodable record is damaged.
     fn from(error: &DecodeError) -> Self {
         let is_newer = matches!(error, DecodeError::Version { .. });
         Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Damaged }, error)

@@ -40,7 +40,8 @@ fn has_recycled_type(file: File) -> bool {
         let mut records = Vec::new();
         let mut rest = &block[..];
         while let Some(&[_, _, _, _, low, high, record_type]) = rest.get(..HEADER_BYTES) {
-            // After a wrong checksum, RocksDB skips the block. What follows there may not be a header at all.
+            // The numbers are RocksDB's record types for recycled logs. Such a type matters only if all earlier records
+            // of the block are intact, because RocksDB skips the rest of a block after a wrong checksum.
             if matches!(record_type, 5..=8 | 11 | 131) && records.iter().copied().all(is_intact) {
                 return true;
             }

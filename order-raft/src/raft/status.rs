@@ -74,9 +74,10 @@ impl ReplicaStatus {
         let refuse = |kind, text: String| {
             Err(ApiError::new(kind, text).with_outcome(CommitStatus::NotApplied).with_leader(self.leader))
         };
-        // The role alone is not enough. A leader that is cut off keeps it, and a trade that it appended would have an
-        // unknown outcome; a rejected one can go to the new leader at once (Raft dissertation, section 6.2). And a
-        // leader that has not applied an entry of its term may not show all acknowledged trades yet.
+        // After the role, two more things are checked below. First, a quorum must have answered recently. A leader that
+        // is cut off keeps its role, and a trade that it appended would have an unknown outcome; a rejected trade can
+        // go to the new leader at once (Raft dissertation, section 6.2). Second, the leader must have applied an entry
+        // of its own term, or it may not show all acknowledged trades yet.
         if self.role != Role::Leader {
             return match self.leader {
                 Some(leader) => {

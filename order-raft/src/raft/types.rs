@@ -17,6 +17,7 @@ pub struct LogCommand {
 }
 
 impl PartialEq for LogCommand {
+    /// Compares only the encoded commands. The context is not part of the replicated entry.
     fn eq(&self, other: &Self) -> bool {
         self.bytes == other.bytes
     }
@@ -29,15 +30,19 @@ impl LogCommand {
         Self { bytes: codec::encode(command).into(), context: None }
     }
 
+    /// Attaches the request that led to this command, for logs and traces.
     #[must_use]
     pub fn with_context(self, context: Option<RequestContext>) -> Self {
         Self { context: context.map(Arc::new), ..self }
     }
 
+    /// Decodes the command.
+    ///
     /// # Errors
-    /// Also if the entry is of a newer cluster version, whose rules this program does not know.
+    /// If the bytes are damaged, or the entry is of a newer cluster version, whose rules this program does not know.
     pub fn decode(&self) -> Result<Command, codec::DecodeError> {
-        // The version is the first field. It comes first, because a newer entry may not decode at all.
+        // Byte 1 is the cluster version, the command's first field. Check it before decoding, because an entry of a
+        // newer version may not decode at all.
         match self.bytes.get(1) {
             Some(&found) if found > version::NEWEST => Err(codec::DecodeError::Version { found }),
             _ => codec::decode(&self.bytes),

@@ -44,6 +44,7 @@ struct Waiting {
     identity: Mutex<Identity>,
     data: PathBuf,
     witnesses: Witnesses,
+    /// Is cancelled when the replica has joined a cluster, or at shutdown. Either one ends the wait.
     joined: CancellationToken,
 }
 
@@ -110,6 +111,8 @@ fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
     TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
 }
 
+/// Handles `GET /health` while the replica waits to join. The response names the cluster that the catalog or a frontend
+/// expects at this address, if any.
 async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     let id = waiting.identity.lock().replica_id;
     JsonResponse(Data { data: Health { expected_cluster_id: waiting.witnesses.expected(), ..empty_health(id) } })
@@ -131,6 +134,7 @@ pub(crate) fn empty_health(id: ReplicaId) -> Health {
     health
 }
 
+/// Handles `GET /readyz` while the replica waits to join: it is never ready, and the error says what to do.
 async fn not_joined() -> ApiFailure {
     ApiFailure::new(ErrorKind::NoLeader, NOT_JOINED)
 }
@@ -153,6 +157,7 @@ async fn join(
     join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_deref(), &request)
 }
 
+/// Handles `GET /admin/bootstrap`: tells `bazaar init` how far this replica has come in a bootstrap.
 async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapView>> {
     let identity = waiting.identity.lock();
     JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) })

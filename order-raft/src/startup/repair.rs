@@ -92,9 +92,11 @@ impl Stopper {
     pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
         let _first = self.stopping.lock();
         if fault.is_untrusted() {
-            // Without the file, the next start might not find the damage, and the replica would restart in a loop.
+            // Restart only if the fault could be recorded in a file. Without that file, the next start might not find
+            // the damage, and the replica would restart in a loop.
             let is_recorded = record_fault(&self.data, part, fault).is_ok();
-            // The newest orders are only in the log and in memory. If the log is lost, this is their last copy here.
+            // Save the state, because the newest orders are only in the log and in memory. If the log is lost, memory
+            // has this replica's last copy of them.
             let saved = self.state.get().and_then(Weak::upgrade).map(|state| state.save());
             if let Some(Err(error)) = saved {
                 tracing::warn!(%error, "cannot save the newest orders; only the log has them");
@@ -116,6 +118,7 @@ impl Stopper {
     pub(crate) fn stop_if_damaged(&self, state: &ReplicatedState) {
         match state.fault().filter(Fault::is_untrusted) {
             Some(fault) => self.stop(Part::State, &fault),
+            // A thread in `stop` holds this lock until the process ends, so taking it waits for that thread.
             None => drop(self.stopping.lock()),
         }
     }
@@ -173,7 +176,8 @@ impl Damaged<'_> {
             if let Err(obstacle) = obtained {
                 ensure!(may_rebuild, obstacle);
                 let owned = data.to_owned();
-                // Its own files do not change while it waits, so one look at them is enough.
+                // `rebuild` returns false if this replica's own files cannot supply a state. Those files do not change
+                // while the replica waits, so later attempts skip the rebuild.
                 may_rebuild = offload(move || replacement::rebuild(&owned, log)).await?;
                 ensure!(may_rebuild, obstacle);
             }
@@ -283,7 +287,8 @@ fn set_aside(
             let Ok(found) = from.symlink_metadata() else { continue };
             match (to.exists(), found.is_dir()) {
                 (false, _) => fs::rename(from, to)?,
-                // An interrupted repair has created this one, and Raft has never used it.
+                // The old file is in `folder` already. So an interrupted repair has created `from` as its successor,
+                // which Raft has never used. Delete it.
                 (true, true) => fs::remove_dir_all(from)?,
                 (true, false) => fs::remove_file(from)?,
             }
@@ -296,6 +301,7 @@ fn set_aside(
     };
     steps().with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
     let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: fault.to_string() };
+    // Raft is not running, so the event gets term 0.
     Events::open(data).note(0, event);
     Ok(())
 }

@@ -79,7 +79,8 @@ pub async fn run(
         shutdown: &shutdown,
     };
     let Some(stores) = open_stores(&damaged, &auth, &options, &stopper).await? else { return Ok(()) };
-    // From here on Raft runs, so damage needs a restart.
+    // From here on Raft runs, so damage cannot be repaired in place. `stopper` then saves the state and restarts the
+    // program, and the new start repairs the damage.
     let state = Arc::clone(&stores.state);
     stopper.protect(&state);
     let stop_if_damaged = |_: &anyhow::Error| stopper.stop_if_damaged(&state);
@@ -116,7 +117,7 @@ pub async fn run(
     };
     let result = tokio::select! {
         biased;
-        // First, because this error is clearer than the one that Raft reports when an apply fails.
+        // This branch comes first, because its error is clearer than the one that Raft reports when an apply fails.
         fault = state.failed() => Err(fault.into()),
         result = node.follow_raft(work.clone()) => result,
         (result, ()) = async { tokio::join!(serving, stopping) } => result,
@@ -192,6 +193,7 @@ async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = R
     }
     match open.await {
         Ok(opened) => Ok(Ok(opened)),
+        // Damage or divergence becomes `Ok(Err(fault))`. Any other error stays `Err(error)`.
         Err(error) => Fault::within(&error).filter(Fault::is_untrusted).map(Err).ok_or(error),
     }
 }
@@ -229,17 +231,19 @@ async fn open_state(
     check_state_reaches_log(&state, log, data)?;
     let position = state.summary().position;
     if is_successor_in(&position, identity.raft_id(), config, log) {
-        // The periodic comparison with the other replicas would not notice this, because it looks for this replica
-        // among the members in the state.
+        // Stop here for a repair. The periodic comparison with the other replicas would not notice the old copy,
+        // because it looks for this replica among the members in the state.
         log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
     }
     if let Some(last) = position.last_applied {
         log.continue_after(last, identity.raft_id()).await?;
     }
-    // A follower could not continue from such a checkpoint.
+    // Stop using a checkpoint that ends before the last purged entry. A follower that received it could not get the
+    // entries in between.
     let purged = log.bounds().purged;
     state.generations.forget_checkpoint_before(purged);
-    // Raft does not start with a purged log and no snapshot. If it asked for one, damage would keep it waiting for ever.
+    // Raft does not start with a purged log and no snapshot, so create a checkpoint here, where damage is returned as
+    // an error. If Raft had to ask for one, damage would make it retry for ever.
     if purged.is_some() && state.generations.newest_checkpoint().is_none() {
         state.generations.make_checkpoint(&*state.flush_db()?)?;
     }
@@ -251,6 +255,7 @@ async fn open_state(
 fn is_successor_in(state: &LastApplied, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
     let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());
+    // The three conditions: the state is ahead of the log, `id` is not a member, and another member has its place.
     end.is_some_and(|end| end.index < index_of(state.last_applied))
         && state.membership.membership().get_node(&id).is_none()
         && state
@@ -283,7 +288,8 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
         // This is the first start, or the first start crashed before this point. Raft has never run.
         None => log.claim(&own).await?,
     }
-    // Only after the owner is durable. In the other order, a crash in between would look like a lost log.
+    // Record that the log exists only after its owner is durable. In the other order, a crash in between would look
+    // like a lost log.
     if !identity.has_log {
         identity.note_log(data)?;
     }

@@ -28,7 +28,7 @@ use crate::{
 /// Applying entries blocks the replica's thread, so after this much work it yields to other tasks. The limit is a time
 /// and not a size, because an entry of a few bytes can confirm thousands of basket lines.
 const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
-/// The most entries that are taken from openraft's stream at once.
+/// The maximum number of entries that are taken from openraft's stream at once.
 const APPLY_ENTRIES_MAX: usize = 32;
 /// Pause after the first failed attempt to create a snapshot. Each further pause is twice as long.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -69,6 +69,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.last_applied, position.membership))
     }
 
+    /// Applies committed entries in order. An entry that this replica has proposed as the leader comes with a
+    /// responder, which gets the decisions.
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
@@ -77,12 +79,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
             if chunk.iter().all(|(_, responder)| responder.is_none()) {
-                // A follower: no client waits for these entries, but the leader waits for the sync of newer ones.
-                // Let the thread that syncs run first if it is queued on this processor.
+                // No client waits for these entries, as on a follower. But the leader waits for the sync of newer
+                // entries, so let the thread that syncs the log run first if it is queued on this processor.
                 std::thread::yield_now();
             }
             for (entry, responder) in chunk {
                 let started = Instant::now();
+                // `apply` returns one result for each entry, so here exactly one.
                 let response = self.state.apply(&[&entry]).map_err(io::Error::other)?.remove(0);
                 let elapsed = started.elapsed();
                 self.busy += elapsed;
@@ -105,12 +108,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.clone()
     }
 
+    /// Replaces the state by a snapshot from the leader, and creates a checkpoint of the new state. Any failure stops
+    /// the replica.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotDir) -> Result<(), io::Error> {
         let state = Arc::clone(&self.state);
         let last = meta.last_log_id;
         let install = move || {
             state.install(&snapshot.path, last)?;
-            // Do not retry: until this returns, no entries are applied, and Raft blocks once too many are waiting.
+            // Unlike `build_snapshot`, do not retry a failed checkpoint. No entries are applied until the installation
+            // returns, and Raft blocks once too many are waiting.
             let checkpoint = state.generations.make_checkpoint(&*state.flush_db()?);
             checkpoint.map(drop).context("after a restart, the replica continues from the received snapshot")
         };

@@ -9,7 +9,8 @@ pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Op
     let own_id = own.position.last_applied;
     let other_id = other.position.last_applied;
     // Applied entries are committed, so they are all in one log, in which term and index grow together (the State
-    // Machine Safety Property in figure 3 of the Raft paper).
+    // Machine Safety Property in figure 3 of the Raft paper). If the two log ids compare differently than their indexes
+    // do, they come from different logs, and the states contradict each other.
     if own_id.cmp(&other_id) != own_id.map(|id| id.index).cmp(&other_id.map(|id| id.index)) {
         return Ok(Some(true));
     }

@@ -29,7 +29,7 @@ pub struct Condition {
     pub(crate) old_log_damage: OnceLock<Fault>,
     /// Why the repair of [`Self::damage`] has not begun.
     pub(crate) repair_obstacle: Problems<()>,
-    /// On the disk of the data directory.
+    /// Whether the disk of the data directory has enough free space.
     pub(crate) room: Mutex<Room>,
     progress: Mutex<Lag>,
 }
@@ -46,16 +46,19 @@ impl Condition {
         }
     }
 
-    /// Damage with which the replica can go on. That of the state comes first, because its repair costs no vote.
+    /// Returns known damage that has not stopped the replica, with the part that it is in; `None` if there is none. If
+    /// both parts are damaged, returns the state's damage, because the replica keeps its vote during that repair.
     pub(crate) fn damage(&self) -> Option<(Part, Fault)> {
         let of_state = self.state.old_damage().map(|fault| (Part::State, fault));
         of_state.or_else(|| Some((Part::Log, self.old_log_damage.get()?.clone())))
     }
 
+    /// Whether the disk of the data directory is short of free space.
     pub(crate) fn is_full(&self) -> bool {
         *self.room.lock() != Room::Enough
     }
 
+    /// Locks the measurement of this follower's lag, and first updates it with the index that is applied by now.
     fn progress(&self) -> MutexGuard<'_, Lag> {
         let mut progress = self.progress.lock();
         progress.applied(self.state.applied_index());
@@ -84,17 +87,22 @@ struct Lag {
 }
 
 impl Lag {
+    /// Records that the leader has reported the commit index `committed` at the time `now`.
     fn heard(&mut self, committed: u64, now: Instant) {
-        // Keep the older index. Under load, a follower has never applied the newest one.
+        // If an earlier commit index is still awaited, keep that one. Under load, a follower has never applied the
+        // newest index, so waiting for the newest would never end.
         self.awaited.get_or_insert((committed, now));
     }
 
+    /// Records that the log is applied up to the index `applied`. If that reaches the awaited commit index, the
+    /// follower has everything that was committed when the leader reported that index.
     fn applied(&mut self, applied: u64) {
         if let Some((_, heard)) = self.awaited.take_if(|(index, _)| *index <= applied) {
             self.complete_at = Some(heard);
         }
     }
 
+    /// Whether the follower has applied everything that was committed at some time within `STALL_MAX` before `now`.
     fn keeps_up(&self, now: Instant) -> bool {
         self.complete_at.is_some_and(|at| now.saturating_duration_since(at) <= STALL_MAX)
     }

@@ -38,9 +38,12 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
     }
     let is_filtered = query.name.is_some() || query.account != AccountFilter::Any;
     let start = progress_at(db, after)?;
+    // With a filter, read only the events that the index lists. Without a filter, or if the index is far behind, read
+    // all events; the loop below filters them.
     let (orders, others): (Events<'_>, Events<'_>) = if is_filtered && index.catch_up(db, end)? {
         let listed = |what, range| {
             let prefix = index::prefix_of(what, &query.account, query.name).expect("there is a filter");
+            // `false` means oldest first.
             index::listed(db, &prefix, range, false)
         };
         (
@@ -91,6 +94,7 @@ pub(super) fn others(
     from: u64,
     direction: Direction,
 ) -> impl Iterator<Item = Result<Box<OtherEvent>, Fault>> {
+    // Each row is a pair of its key and the event (`.1`).
     db.rows(&[EVENT], IteratorMode::From(&rows::numbered(EVENT, from), direction)).map(|row| Ok(row?.1))
 }
 

@@ -25,15 +25,16 @@ use crate::raft::fault::Fault;
 const PROGRESS_KEY: &[u8] = &[INDEX];
 const BY_STOCK: u8 = b's';
 const BY_ACCOUNT: u8 = b'a';
-/// The most orders that one step indexes. An event that is not an order counts once for each stock that it changes.
+/// The maximum number of orders that one step indexes. An event that is not an order counts once for each stock that it
+/// changes.
 const STEP_ORDERS_MAX: usize = 32_768;
-/// The most numbers that one row lists.
+/// The maximum number of order or event numbers that one index row lists.
 const ROW_ORDERS_MAX: usize = 1_024;
 /// A query first brings the index up to date. If the index lacks more events than this, the query does without it or
 /// gives up.
 const LAG_ORDERS_MAX: u64 = 262_144;
-/// The most orders that one query examines. A query for an account and a stock reads the account's orders and skips
-/// those of other stocks, so without a limit it could run for long.
+/// The maximum number of orders that one query examines. A query for an account and a stock reads the account's orders
+/// and skips those of other stocks, so without a limit it could run for long.
 pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
 
 type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
@@ -60,8 +61,8 @@ impl Index {
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
         let _guard = self.stepping.lock();
         let mut done = progress(db)?;
-        // An iterator sees the database as it was at its creation. This one comes first, so that the other events among
-        // its orders are in the database.
+        // An iterator sees the database as it was at its creation. Create the iterator over the orders first, so that
+        // the second iterator sees every other event that lies between those orders.
         let mut orders = db.orders_from(done.orders).peekable();
         let mut others = feed::others(db, done.events + 1, Direction::Forward).peekable();
         let mut lists: HashMap<Vec<u8>, Vec<u64>, RandomState> = HashMap::default();
@@ -70,6 +71,8 @@ impl Index {
         while weight < STEP_ORDERS_MAX {
             let next = done.events + 1;
             let is_next = |order: &Order| order.number + order.other_events == next;
+            // Take the event with the number `next` from whichever iterator has it. `map_or(true, ..)` also takes a
+            // read error, so that `?` returns it.
             let event = if let Some(order) = orders.next_if(|order| order.as_ref().map_or(true, is_next)) {
                 Event::Order(order?)
             } else if let Some(other) =
@@ -153,6 +156,7 @@ impl Index {
                 break;
             }
         }
+        // If more numbers follow, the last examined one is the cursor for the next page.
         let next = numbers.next().transpose()?.and(last);
         Ok(Some((orders, next)))
     }
@@ -179,6 +183,8 @@ fn account_name(account: Option<&AccountId>) -> &[u8] {
     account.map_or("", AccountId::as_str).as_bytes()
 }
 
+/// The bytes with which the keys of all index rows for one stock or account begin. `by` is `BY_STOCK` or `BY_ACCOUNT`,
+/// and `name` is the name of that stock or account.
 fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     write_prefix(&mut prefix, what, by, name);
@@ -191,10 +197,13 @@ fn write_prefix(prefix: &mut Vec<u8>, what: Listed, by: u8, name: &[u8]) {
     prefix.clear();
     prefix.extend_from_slice(&[INDEX, what as u8, by]);
     prefix.extend_from_slice(name);
+    // The zero byte ends the name, so that the prefix of "Mug" does not also match the rows of "Mugs".
     prefix.push(0);
 }
 
-/// The key of an index row whose list ends with `last_number`.
+/// Builds the database key of an index row. Such a row lists order or event numbers of the one stock or account that
+/// `prefix` names, and `last_number` is the highest of them. The number is big-endian, so that RocksDB sorts the rows
+/// by it. A seek to any number then finds the first row that can list that number.
 fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
     [prefix, &last_number.to_be_bytes()].concat()
 }
@@ -210,7 +219,8 @@ pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newe
     let is_below = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number < start);
     let is_above = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number >= end);
     if newest_first {
-        // The first row that ends above the range can begin inside it.
+        // A row's key has the last number of its list. So the first row whose key is at or above `end` can still list
+        // numbers inside the range. Read that row first, and then go backwards through the earlier rows.
         let rows = rows(end, Direction::Forward).take(1).chain(rows(end.saturating_sub(1), Direction::Reverse));
         let numbers = rows.flat_map(move |row| unpack(row).into_iter().rev());
         Box::new(numbers.skip_while(is_above).take_while(move |number| !is_below(number)))

@@ -86,9 +86,12 @@ pub fn verify(db: &StateDb) -> Result<Vec<Finding>, Fault> {
     let counts = pass.run(|subject, stored, implied| {
         let hash = pass.hasher.hash_one(&subject);
         let sum = &mut sums.entry(subject.invariant()).or_insert_with(|| vec![0_u64; 1 << BUCKET_BITS])[bucket(hash)];
-        // An odd factor never turns a difference into zero.
+        // `hash | 1` is the subject's random factor. It is odd, because an odd factor never turns a difference into
+        // zero, even when the product wraps.
         *sum = sum.wrapping_add((hash | 1).wrapping_mul((stored - implied) as u64));
     })?;
+    // A bucket whose sum is not zero has a wrong subject. The second pass adds up the stored and the implied value of
+    // each subject in such buckets.
     let wrong = sums.values().flat_map(|sums| (0..sums.len()).filter(|at| sums[*at] != 0).take(SEARCHED_BUCKETS_MAX));
     let wrong: BTreeSet<usize> = wrong.collect();
     let mut values: BTreeMap<Subject, (i128, i128)> = BTreeMap::new();
@@ -120,6 +123,7 @@ impl Pass<'_> {
     /// Reads all rows once. For each subject that a row concerns, calls `add(subject, stored, implied)` with the row's
     /// share of the two values. Returns how many rows were checked for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
+        // The empty prefix `&[]` selects all rows of a column family.
         self.scan(ORDERS, &[], bazaar_shop::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
         self.scan(STOCKS, &[], bazaar_shop::codec::decode, |_, stock: Stock| {
             add(Subject::Held(stock.name), stock.held.into(), 0);
@@ -166,6 +170,7 @@ impl Pass<'_> {
             let fits = self.db.order(returned)?.is_some_and(|buy| {
                 (buy.side, *side, buy.name, buy.price, &buy.account) == (Side::Buy, Side::Sell, *name, *price, account)
             });
+            // The two values are equal (1 and 1) only if the return fits the buy that it names.
             add(Subject::Return { order: *number }, 1, fits.into());
             add(Subject::Returned { order: returned }, 0, units);
         }
@@ -193,7 +198,8 @@ impl Pass<'_> {
                     }
                 }
             }
-            // These imply nothing, so an order or a hold that names them is a difference.
+            // A cancelled or expired basket implies no orders and no hold. So an order or a hold that names such a
+            // basket shows up as a difference.
             BasketState::Cancelled | BasketState::Expired => {}
         }
     }
@@ -207,7 +213,7 @@ impl Pass<'_> {
         mut visit: impl FnMut(&[u8], T) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let mut options = ReadOptions::default();
-        // Trades need the cache more.
+        // Keep these rows out of RocksDB's cache, where they would displace data that trades need.
         options.fill_cache(false);
         options.set_iterate_range(PrefixRange(prefix));
         self.snapshot.iterator_cf_opt(self.db.family(family), options, IteratorMode::Start).try_fold(0, |count, row| {

@@ -103,6 +103,7 @@ pub struct ReplicatedState {
     /// A copy of the totals in `inner`, so that readers do not wait for an apply.
     totals: RwLock<Totals>,
     recent: Mutex<RecentChanges>,
+    /// Announces the last applied entry; `None` before the first one.
     applied: watch::Sender<Option<LogId>>,
     index: Index,
     faults: Faults,
@@ -119,6 +120,7 @@ struct Inner {
 }
 
 impl Inner {
+    /// Reads the stocks, the open holds, the counters and the applied position from the database into memory.
     fn load(db: &StateDb) -> Result<Self, Fault> {
         Ok(Self { state: db.load()?, position: db.position()?, unwritten: None })
     }
@@ -216,7 +218,8 @@ impl ReplicatedState {
     /// Makes the applied entries durable. After a fault, it saves only those that had already reached the database.
     /// Blocks.
     pub fn save(&self) -> Result<(), Fault> {
-        // After a fault, the unwritten changes may be incomplete. What was written before is not.
+        // After a fault, `flush_db` fails, because the unwritten changes may be incomplete. Then save the database
+        // without them; what it already has is complete.
         self.flush_db().unwrap_or_else(|_| self.current_db()).save()
     }
 
@@ -278,6 +281,7 @@ impl ReplicatedState {
         self.current_db().orders_in_files()
     }
 
+    /// Locks the part of the state that is in memory for reading. No entry is applied while the guard exists.
     fn inner(&self) -> parking_lot::RwLockReadGuard<'_, Inner> {
         self.inner.read()
     }
@@ -301,7 +305,8 @@ impl ReplicatedState {
     /// The cluster version that a leader writes into new log entries. It selects the rules by which they are applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         match self.inner().state.version {
-            // A new cluster has nothing to upgrade. All requests work from its start, even if a member is down.
+            // 0 means that no command has been applied yet. A new cluster has nothing to upgrade, so it begins with the
+            // newest version. All requests then work from its start, even if a member is down.
             0 => version::NEWEST,
             applied => applied,
         }
@@ -353,6 +358,7 @@ impl ReplicatedState {
         self.index.step(&self.current_db())
     }
 
+    /// Updates the copy of the totals that readers use so that they need not wait for an apply.
     fn set_totals(&self, totals: Totals) {
         *self.totals.write() = totals;
     }
@@ -394,7 +400,8 @@ impl ReplicatedState {
             let mut applier = Applier::new(state, &*db);
             applier.changes = unwritten.take().unwrap_or_default();
             for entry in entries {
-                // After an error, the unwritten changes are lost. The fault prevents reads without them.
+                // After an error, the unwritten changes are lost. So record the fault, which makes `flush_db` fail;
+                // otherwise a read would see a database that lacks those changes.
                 let (decisions, recent) =
                     apply_entry(&mut applier, position, entry).inspect_err(|fault| self.fail(fault.clone()))?;
                 published.extend(recent);
@@ -432,7 +439,8 @@ impl ReplicatedState {
         let path = self.generations.adopt(folder)?;
         let db = StateDb::open(&path, self.faults.clone())?;
         let mut inner = Inner::load(&db)?;
-        // The old state is deleted below. If the others have lost orders, it is the only copy of them.
+        // Check that the snapshot has all of this replica's orders, because the old state is deleted below. If the
+        // other replicas have lost orders, the old state is their only copy.
         let Totals { orders, digest } = self.totals();
         if db.digest_at(orders)? != Some(digest) {
             let message = format!(
@@ -442,7 +450,8 @@ impl ReplicatedState {
             self.fail(fault.clone());
             anyhow::bail!(fault);
         }
-        // From here on, a restart continues from the snapshot. Before, it deletes it and uses the old state.
+        // After this switch, a restart continues from the snapshot. Before the switch, a restart deletes the snapshot
+        // and uses the old state.
         self.generations.switch_to(&path)?;
         let applied = inner.position.last_applied;
         let totals = inner.state.totals;
@@ -458,13 +467,15 @@ impl ReplicatedState {
             self.applied.send_replace(applied);
         }
         db.retire();
-        // The last user closes the database and deletes its directory. That blocks, so it must happen on this thread.
+        // `db` is now the old database. Whoever drops it last closes it and deletes its directory, which blocks. Wait
+        // until all readers have dropped it, so that this happens on this thread.
         while Arc::strong_count(&db) > 1 {
             std::thread::sleep(IN_USE_POLL_INTERVAL);
         }
         Ok(())
     }
 
+    /// The last applied entry and the membership at that entry, even if its changes are still only in memory.
     fn position(&self) -> LastApplied {
         self.inner().position.clone()
     }

@@ -41,9 +41,11 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
 /// Opens the state database or checkpoint at `path` without changing it.
 pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
     crate::raft::record_types::check(path)?;
+    // `false` means that existing write-ahead files are not an error.
     Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), false)?)
 }
 
+/// The RocksDB settings that are the same for writable and read-only state databases.
 fn options() -> Options {
     let mut options = Options::default();
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.
@@ -68,6 +70,7 @@ fn families() -> Vec<ColumnFamilyDescriptor> {
     plain.set_block_based_table_factory(&table);
     let mut hashed = plain.clone();
     // Nearly every key that apply looks up is new. The filters answer these lookups without a search.
+    // `false` selects full filters, not RocksDB's older format with one filter for each data block.
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     table.set_metadata_block_size(FILTER_PARTITION_BYTES);
     hashed.set_block_based_table_factory(&table);

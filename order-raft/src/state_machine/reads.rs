@@ -24,8 +24,10 @@ impl ReplicatedState {
     /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows. The
     /// caller must hold back the result until that index is released, which means that no cache has older quantities.
     pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {
-        // Before the database is opened, so that it contains every order up to them.
+        // Read the applied log index and the end of the feed first. The database is flushed afterwards, so it contains
+        // every order up to both.
         let (log_index, end) = self.progress();
+        // In each branch, `shown` is the highest log index whose effects the result shows; it is 0 if there is none.
         match query {
             Query::Order(query) => {
                 let (orders, shown) = self.with_returns(self.flush_db()?.order(query.0)?)?;
@@ -50,7 +52,8 @@ impl ReplicatedState {
             }
             Query::Orders(query) => {
                 let mut orders = self.flush_db()?.orders_after(query.after, query.limit.saturating_add(1))?;
-                // Apply goes on during this read. The page must not have more orders than its log index says.
+                // More entries may have been applied during this read. Drop their orders, because the page claims to
+                // show the state at `log_index`.
                 orders.retain(|order| order.log_index <= log_index);
                 let (orders, shown) = self.with_returns(orders)?;
                 Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), shown.max(log_index)))
@@ -83,7 +86,8 @@ impl ReplicatedState {
             }
             Query::Basket(query) => {
                 let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
-                // A basket can change during the read, so only the index from afterwards is sure to cover it.
+                // A basket can change during the read. So read the applied log index (`.0`) again afterwards; only that
+                // index is sure to cover the change.
                 Ok((query.encode_output(&basket), self.progress().0))
             }
             Query::Rejected(query) => {
@@ -101,8 +105,10 @@ impl ReplicatedState {
         (index_of(inner.position.last_applied), inner.state.progress())
     }
 
-    /// Adds to each order how many of its units have been returned. Also returns a log index that is at least as high
-    /// as every entry whose effects the result shows.
+    /// Looks up for each order in `records` how many of its units the buyer has returned since; that is 0 for a sale.
+    /// Returns the orders with these counts, and a log index that covers every entry whose effects they show (0 without
+    /// orders). The response must wait for the release of that index, so that no cache still has older quantities. The
+    /// caller must have called `flush_db`, or the newest returns could be missing.
     fn with_returns(&self, records: impl IntoIterator<Item = Order>) -> Result<(Vec<ReadOrder>, u64), Fault> {
         let db = self.current_db();
         let mut orders = Vec::new();
@@ -113,7 +119,8 @@ impl ReplicatedState {
             };
             orders.push(ReadOrder { record, returned });
         }
-        // The entry of a return is not recorded, so only the newest index is sure to cover it.
+        // The count of returned units does not say which log entry changed it last. So an order with returns needs the
+        // newest applied log index, `self.progress().0`. Any other order needs only the index of its own entry.
         let shown = orders.iter().map(|order| if order.returned > 0 { self.progress().0 } else { order.log_index });
         let shown = shown.max().unwrap_or(0);
         Ok((orders, shown))
@@ -121,8 +128,10 @@ impl ReplicatedState {
 
     /// Reads one page of the baskets that are held. The page ends early once its baskets have many lines.
     fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
+        // This call fails if the state has had a fault, after which applied entries may be missing.
         self.flush_db()?;
-        // Holds change and end during the read, so the ids and the baskets must be from one moment.
+        // Holds change and end during the read. So take the ids and a snapshot of the database under one lock, which
+        // makes them describe the same moment.
         let mut inner = self.inner.write();
         let db = self.current_db();
         inner.write_changes(&db)?;
@@ -148,7 +157,8 @@ impl ReplicatedState {
     fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, Fault> {
         let db = self.flush_db()?;
         let prefix = rows::positions_of(&query.account);
-        // With a zero byte at its end, this is the first key after that of the name.
+        // The page begins after the stock `query.after`, or at the first stock if that is `None`. Appending a zero byte
+        // to a key gives the first possible key after it.
         let start = [&prefix[..], query.after.as_ref().map_or(&[][..], StockName::as_bytes), &[0]].concat();
         let mut positions = Vec::new();
         for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bazaar_server::RequestContext;
 use bazaar_shop::{StockChange, digest::StocksChecksum};
 
-/// The most stock changes that are kept, counted over all entries.
+/// The maximum number of stock changes that are kept, counted over all entries.
 const RECENT_CHANGES_MAX: usize = 131_072;
 
 /// The stock changes that one applied log entry has made.
@@ -54,7 +54,7 @@ impl RecentChanges {
     /// Adds the next entries, up to the index `applied`, and forgets the oldest ones if there are too many.
     pub fn extend(&mut self, entries: impl IntoIterator<Item = RecentEntry>, applied: u64) {
         for mut entry in entries.into_iter().filter(|entry| !entry.changed.is_empty()) {
-            // The limit counts changes, so it bounds the memory only without spare capacity.
+            // Free the vector's spare capacity. The limit counts only changes, so it would not bound that memory.
             entry.changed.shrink_to_fit();
             self.changes += entry.changed.len();
             self.entries.push_back(entry);
@@ -73,6 +73,7 @@ impl RecentChanges {
         if index < self.covers_after || index > self.applied {
             return None;
         }
+        // Use the checksum after the last kept entry at or before `index`. `later` is the position of the next entry.
         match self.entries.partition_point(|entry| entry.index <= index) {
             0 => Some(self.first_checksum),
             later => Some(self.entries[later - 1].checksum),

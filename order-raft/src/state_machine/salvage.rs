@@ -24,12 +24,15 @@ pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<(
     let totals = base.totals()?;
     for family in FAMILIES {
         let never_changes = [ORDERS, OUTCOMES].contains(&family);
+        // Another state may supply rows if its orders do not contradict those of `base`, and it ends at the same entry.
+        // For rows that never change, it may also end later.
         let can_stand_in = |other: &&StateDb| {
             let Ok(position) = other.position() else { return false };
             let contradicts = other.digest_at(totals.orders).is_ok_and(|digest| digest != Some(totals.digest));
             !contradicts && (position.last_applied == last || (never_changes && position.last_applied > last))
         };
         let sources: Vec<&StateDb> = [base].into_iter().chain(others.iter().copied().filter(can_stand_in)).collect();
+        // A newer state also has orders and outcomes from after the end of `base`. Leave those out.
         let belongs = |key: &[u8], record: &[u8]| match family {
             ORDERS => key <= &totals.orders.to_be_bytes()[..],
             // A record that cannot be decoded is kept, so that its key cannot trade again.
@@ -70,7 +73,7 @@ fn copy_family(
             if batch.size_in_bytes() > STEP_BYTES {
                 copy.write(std::mem::take(&mut batch))?;
             }
-            // With a zero byte at its end, this is the first possible key after that one.
+            // Appending a zero byte gives the first possible key after `key`, where another source would continue.
             next = [key, &[0]].concat();
             faults.clear();
             rows.next();

@@ -128,6 +128,7 @@ impl Generations {
         Ok(())
     }
 
+    /// The path of the file `state/CURRENT`, which names the database directory in use.
     fn current_file(&self) -> PathBuf {
         self.state.join(CURRENT)
     }
@@ -164,17 +165,20 @@ impl Generations {
 
     /// Creates a checkpoint of the database, and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(LastApplied, PathBuf)> {
+        // `false`: the newest checkpoint is not known to be damaged.
         self.create(db, false)
     }
 
     /// Creates a checkpoint to replace the newest one, which is damaged. The two share most of their files, so the new
     /// one is verified first. If it is damaged too, this fails and keeps the old one.
     pub(super) fn replace_checkpoint(&self, db: &StateDb) -> Result<()> {
+        // `true`: the newest checkpoint is damaged.
         self.create(db, true).map(drop)
     }
 
     /// Creates a checkpoint in a draft folder, gives it its final name, and deletes old ones. Returns its position and
-    /// its path.
+    /// its path. With `is_newest_damaged`, the new checkpoint is verified first, and replaces the newest one even if
+    /// both end at the same entry.
     fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
@@ -182,7 +186,7 @@ impl Generations {
         if draft.exists() {
             remove(&draft)?;
         }
-        // The folder may have been deleted. That says nothing about the state.
+        // Somebody may have deleted the folder `snapshots`. That does not harm the state, so create it again.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
         if is_newest_damaged {
@@ -221,6 +225,7 @@ impl Generations {
         Ok(Some(TemporaryCheckpoint { dir: SnapshotDir { path: self.temporary.clone() }, _permit: permit }))
     }
 
+    /// Deletes the temporary checkpoint of an earlier backup, if one was left behind.
     fn remove_temporary(&self) -> Result<()> {
         if self.temporary.exists() { remove(&self.temporary) } else { Ok(()) }
     }
@@ -230,6 +235,7 @@ impl Generations {
         self.newest.lock().clone()
     }
 
+    /// Whether the directory `checkpoint` is the newest usable checkpoint, which Raft sends to followers.
     pub(super) fn is_newest(&self, checkpoint: &Path) -> bool {
         self.newest.lock().as_ref().is_some_and(|(_, newest)| newest == checkpoint)
     }
@@ -239,7 +245,7 @@ impl Generations {
         let mut all: Vec<PathBuf> =
             folders(&self.snapshots)?.into_iter().filter(|folder| !is_incomplete(folder)).collect();
         all.sort();
-        // Damaged checkpoints can have later names than the one in use.
+        // Damaged checkpoints can have later names than the one in use, so the filter protects that one explicitly.
         for folder in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|folder| !self.is_newest(folder)) {
             remove(&self.set_aside(folder)?)?;
         }
@@ -313,7 +319,7 @@ pub fn current_generation(state: &Path) -> Result<PathBuf> {
 /// Reads the position of a checkpoint, and checks that it matches the name of the checkpoint's directory.
 fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
-    // With a truncated manifest, a checkpoint opens as an earlier state.
+    // If RocksDB's manifest file is truncated, a checkpoint opens as an earlier state. Only the name reveals that.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
         bail!(Fault::damaged(format!(
             "the checkpoint {} ends at another entry than its name says",
@@ -336,18 +342,22 @@ fn is_incomplete(folder: &Path) -> bool {
     !folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"checkpoint-"))
 }
 
+/// The directory name of a generation of the database. Each installed snapshot starts the next generation.
 fn generation_name(number: u64) -> String {
     format!("generation-{number}")
 }
 
+/// The number N of a database directory named `generation-N`; `None` if `folder` has another name.
 fn generation_number(folder: &Path) -> Option<u64> {
     folder.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok()
 }
 
+/// Deletes a directory with all its content.
 fn remove(folder: &Path) -> Result<()> {
     fs::remove_dir_all(folder).with_context(|| format!("cannot delete {}", folder.display()))
 }
 
+/// The paths of the directories directly inside `parent`, in no particular order.
 fn folders(parent: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(parent).with_context(|| format!("cannot read {}", parent.display()))?;
     let mut all = Vec::new();

@@ -172,6 +172,7 @@ impl StateDb {
         self.db.as_ref().expect("open until it is dropped")
     }
 
+    /// RocksDB's handle for the column family `name`, which must be one of `FAMILIES`.
     pub(super) fn family(&self, name: &str) -> &ColumnFamily {
         self.db().cf_handle(name).expect("opening the database creates all families")
     }
@@ -181,11 +182,13 @@ impl StateDb {
         self.retired.store(true, std::sync::atomic::Ordering::Release);
     }
 
+    /// Reads and decodes the record under `key` in the column family `family`; `None` if there is no such record.
     fn read<T: DeserializeOwned>(&self, family: &str, key: &[u8]) -> Result<Option<T>, Fault> {
         let bytes = self.db().get_pinned_cf(self.family(family), key).map_err(|error| self.failed(family, &error))?;
         bytes.map(|bytes| self.decode(family, &bytes)).transpose()
     }
 
+    /// Decodes a record of the column family `family`. An error is also recorded as a fault.
     fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, Fault> {
         self.decoded(family, codec::decode(bytes))
     }
@@ -230,11 +233,12 @@ impl StateDb {
 
     /// Makes all writes durable.
     pub fn save(&self) -> Result<(), Fault> {
-        // Together, so that the files hold a prefix of the applied entries.
+        // Flush all column families together, so that the files hold a prefix of the applied entries.
         let families = FAMILIES.map(|name| self.family(name));
         self.db().flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.failed("flush", &error))
     }
 
+    /// Writes `batch` atomically, but only to RocksDB's memory. It is durable at the latest after the next `save`.
     pub(super) fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
         self.db().write_without_wal(batch).map_err(|error| self.failed("write", &error))
     }
@@ -312,7 +316,7 @@ impl StateDb {
     /// Atomically writes the changes and the position after them.
     pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LastApplied) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
-        // The rows of a family come together, and finding it takes as long as adding a row.
+        // Looking up a column family takes as long as adding a row, so do it only when the family changes.
         let (mut current, mut family) = (ROWS, self.family(ROWS));
         put_rows(changes, state, position, |name, key, record| {
             if name != current {
@@ -387,7 +391,7 @@ impl StateDb {
     /// Like [`Self::orders_from`], but yields the encoded records, over which the digest is computed.
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, Fault>> {
         let first = after.saturating_add(1).to_be_bytes();
-        // The index reads every order once. That must not push the filters, which trades need, out of the cache.
+        // Bypass the cache: the index reads every order once, which would evict the bloom filters that trades need.
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let rows =
@@ -397,6 +401,7 @@ impl StateDb {
 
     /// The digest over the orders 1 to `number`, or `None` if there are not that many.
     pub fn digest_at(&self, number: u64) -> Result<Option<Digest>, Fault> {
+        // A digest is stored every `DIGEST_EVERY_ORDERS` orders. Begin with the last one, and hash the orders after it.
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start: Option<Digest> =
             if stored == 0 { Some(Digest::default()) } else { self.read(META, &digest_key(stored))? };
@@ -497,12 +502,14 @@ impl StateDb {
 impl Store for StateDb {
     type Error = Fault;
 
+    /// Looks up the stored outcome for each hashed idempotency key, in the order of `keys`; `None` for a new key.
     fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
-        // A lookup of many keys takes long to set up.
+        // RocksDB's batched lookup takes long to set up, so a single key gets a plain read.
         if let [key] = keys {
             return Ok(vec![self.read(OUTCOMES, key)?]);
         }
-        // RocksDB needs sorted keys, and would take longer to sort them.
+        // Sort the keys here, which is faster than in RocksDB; `true` tells it so. Each key keeps its position in
+        // `keys`.
         let mut sorted: Vec<(KeyHash, usize)> = keys.iter().copied().zip(0..).collect();
         sorted.sort_unstable_by_key(|(key, _)| u128::from_be_bytes(*key));
         let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), sorted.iter().map(|(key, _)| key), true);
@@ -524,6 +531,7 @@ impl Store for StateDb {
 }
 
 impl Drop for StateDb {
+    /// Closes the database. If a snapshot has replaced it (see `retire`), also deletes its directory.
     fn drop(&mut self) {
         self.db = None;
         if !self.retired.load(std::sync::atomic::Ordering::Acquire) {

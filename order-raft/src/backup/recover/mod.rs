@@ -54,7 +54,8 @@ struct StoppedReplica {
 }
 
 impl StoppedReplica {
-    /// Fails if `path` is not a replica's data directory of this format, or if it is in use. Damage is not an error.
+    /// Locks the data directory `path`, and reads whose it is and what is left of its log. Fails if `path` is not a
+    /// replica's data directory of this format, or if it is in use. Damage is only noted in the field `damage`.
     fn open(path: &Path) -> Result<Self> {
         // The marker holds no data, so its loss must not keep a log from being read.
         let has_lost_marker = path.join(LOG_FOLDER).is_dir() && !has_marker(path, DATA_KIND);
@@ -66,7 +67,8 @@ impl StoppedReplica {
         let log = SalvagedLog::open(&path.join(LOG_FOLDER));
         let damage = damage_of(path, &log);
         let log = log.ok();
-        // The log's owner comes first, because it says whose acknowledgements the log holds.
+        // The log and the identity file both name the replica. Prefer the log, because it says whose acknowledgements
+        // it holds.
         let (cluster_id, id) = match (log.as_ref().and_then(|log| log.owner.clone()), Identity::peek(path)) {
             (Some(owner), _) => (Some(owner.cluster_id), Some(owner.id)),
             (None, Some(identity)) => (identity.cluster_id.clone(), Some(identity.raft_id())),
@@ -75,6 +77,7 @@ impl StoppedReplica {
         Ok(Self { dir, cluster_id, id, log, damage })
     }
 
+    /// The last readable entry of this replica's log, or else the last purged one; `None` if neither is known.
     fn log_end(&self) -> Option<LogId> {
         self.log.as_ref()?.end
     }
@@ -129,7 +132,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let mut skipped = unnamed_subfolders(&named);
     let states = find_states(&sources, &mut skipped);
     let work = draft.path().join("replayed");
-    // Without any state, a log that was never purged is enough.
+    // If no state is usable, nothing is copied and the replay begins with an empty state. That works if a log still
+    // begins at index 0.
     copy_newest(
         &states,
         &Generations::open(&work)?.current()?,
@@ -231,7 +235,8 @@ fn copy_newest(
         let faults = Faults::new(None);
         let copy = StateDb::open(target, faults.clone())?;
         if let Err(error) = assemble(base, &others, &copy) {
-            // The target has failed. An older state would hide orders that another disk can save.
+            // `faults` belongs to the copy, so writing to `target` has failed, and `base` may be intact. Give up: going
+            // on with an older state would lose orders that a recovery onto another disk can save.
             if faults.borrow().is_some() {
                 return Err(error);
             }
@@ -271,7 +276,8 @@ fn replay(
         assert_eq!(entry.log_id.index, last.map_or(0, |id| id.index + 1), "the replay skips or repeats an entry");
         state.apply(&[&entry])?;
         last = Some(entry.log_id);
-        // An entry of another term than the committed one may belong to a deposed leader, if a gap follows it.
+        // The orders so far are certain if this entry is of the same term as `committed`, and not after it. An entry of
+        // another term proves nothing: it may come from a deposed leader, and never have been committed.
         if committed.is_some_and(|id| id.leader_id == entry.log_id.leader_id && id.index >= entry.log_id.index) {
             committed_orders = state.totals().orders;
         }
@@ -305,10 +311,11 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
     None
 }
 
-/// Returns whether the sources with intact logs are a quorum, and the voters of which no intact log was read. If they
-/// are a quorum, the newest of their logs has every committed entry.
+/// Returns two things: whether the sources with intact logs are a quorum, and the voters of which no intact log was
+/// read. If the intact logs are a quorum, the newest of them has every committed entry.
 fn count_voters(sources: &[StoppedReplica], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
-    // By Raft id: two copies of a directory count once, and that of a replaced replica does not count.
+    // Count Raft ids, so that two copies of one directory count once, and the old directory of a replaced replica does
+    // not count.
     let intact: BTreeSet<RaftId> =
         sources.iter().filter(|source| source.damage.is_none()).filter_map(|source| source.id).collect();
     let unread = membership.voter_ids().filter(|id| !intact.contains(id)).map(|id| id.replica);

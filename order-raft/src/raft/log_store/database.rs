@@ -37,9 +37,10 @@ pub(super) const PURGED: &[u8] = b"purged";
 pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
 
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
-/// The most write buffers (memtables) in memory, including those that are being written to files.
+/// The maximum number of write buffers (memtables) in memory, including those that are being written to files.
 const WRITE_BUFFERS_MAX: i32 = 3;
-/// Small, because the log is read from disk only for followers that are far behind.
+/// The size of RocksDB's read cache. It is small, because the log is read from disk only for followers that are far
+/// behind.
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
 const BACKGROUND_JOBS_MAX: i32 = 2;
 const OPEN_FILES_MAX: usize = 256;
@@ -79,7 +80,7 @@ impl Database {
 
     /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
     pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
-        // Even opening it read-only would create the folder.
+        // Check for the folder first, because RocksDB would create a missing one even when it opens read-only.
         if !path.try_exists()? {
             return Err(damaged(path, "the folder is missing").into());
         }
@@ -88,6 +89,7 @@ impl Database {
         options.create_if_missing(false);
         options.create_missing_column_families(false);
         crate::raft::record_types::check(path)?;
+        // `false` means that existing write-ahead files are not an error.
         let db = DB::open_cf_descriptors_read_only(&options, path, families(), false).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
@@ -98,10 +100,12 @@ impl Database {
         &self.path
     }
 
+    /// The column family that maps a log index to its entry.
     fn log(&self) -> &ColumnFamily {
         self.db.cf_handle(LOG).expect("opened with the database")
     }
 
+    /// The column family for single records, such as the vote and the owner.
     fn meta(&self) -> &ColumnFamily {
         self.db.cf_handle(META).expect("opened with the database")
     }
@@ -149,14 +153,16 @@ impl Database {
 
     /// Makes all earlier writes durable.
     pub(super) fn sync(&self) -> Result<(), Fault> {
+        // `true` makes RocksDB also fsync the write-ahead log after writing its buffer.
         self.db.flush_wal(true).map_err(|error| Fault::from(&error))
     }
 
     /// Writes all data that RocksDB holds in memory to table files, and begins a new write-ahead file. The earlier
     /// write-ahead files are then no longer needed.
     pub(super) fn save_memory(&self) -> Result<(), Fault> {
-        // RocksDB begins a new file only when it flushes something. That must come first, or an entry could still go
-        // to the old file after its family was flushed.
+        // RocksDB begins a new write-ahead file only when it has something to flush. So write a harmless record to
+        // `meta`, and flush that family first. In the other order, an entry could still go to the old file after the
+        // entries were flushed.
         let mut changes = LogBatch::default();
         self.put_meta(&mut changes, HAS_SYNC_MARK, &());
         self.write(changes)?;
@@ -187,6 +193,7 @@ impl Database {
     /// The indexes of the first and the last entry from the index `start` on; `None` if there is none. Decodes only
     /// keys, so it also works if an entry cannot be decoded.
     pub(super) fn bounds(&self, start: u64) -> io::Result<Option<(u64, u64)>> {
+        // Reads the index at one end of the log; `mode` says which end.
         let end = |mode| {
             let mut options = ReadOptions::default();
             options.set_iterate_lower_bound(log_key(start));
@@ -238,6 +245,7 @@ impl Database {
         })
     }
 
+    /// Converts an error of RocksDB into an I/O error that carries a `Fault` and names this log's directory.
     fn read_error(&self, error: &rocksdb::Error) -> io::Error {
         Fault::from(error).during(format_args!("cannot read the Raft log in {}", self.path.display())).into()
     }
@@ -285,6 +293,7 @@ impl HasFormat for LogOwner {
     }
 }
 
+/// The error for a record of the log in `path` that cannot be decoded. `what` names the record, such as "entry 42".
 fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
     Fault::from(error).during(format_args!("cannot read {what} of the Raft log in {}", path.display())).into()
 }
@@ -306,6 +315,7 @@ fn recovery_mode(path: &Path) -> DBRecoveryMode {
     }
 }
 
+/// RocksDB's settings for the log's database as a whole. The column families have their own settings too.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
@@ -322,15 +332,18 @@ fn database_options() -> Options {
     options
 }
 
+/// The column families of the log's database, each with its settings.
 fn families() -> [ColumnFamilyDescriptor; 3] {
     [
         ColumnFamilyDescriptor::new(LOG, log_options()),
         ColumnFamilyDescriptor::new(META, meta_options()),
-        // Unused, but it always exists, and its options count too.
+        // We store nothing in the default family. But RocksDB always has it, and its buffer size also affects the size
+        // of the write-ahead files.
         ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, meta_options()),
     ]
 }
 
+/// RocksDB's settings for the column family that holds the entries.
 fn log_options() -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
@@ -342,6 +355,7 @@ fn log_options() -> Options {
     options
 }
 
+/// RocksDB's settings for the column families that hold no entries: `meta` and the unused default family.
 fn meta_options() -> Options {
     let mut options = Options::default();
     // RocksDB allocates each write-ahead file in advance, as large as the largest buffer of any family. Its default would

@@ -23,6 +23,7 @@ pub(super) struct FileWatch {
 }
 
 impl FileWatch {
+    /// Starts to watch `db`, which has just been opened. At that point, only its newest write-ahead file is needed.
     pub(super) fn new(db: &Arc<Database>) -> Self {
         let path = db.path().to_owned();
         let needed = write_ahead_files(&path).and_then(|found| found.last().copied()).into_iter().collect();
@@ -39,13 +40,15 @@ impl FileWatch {
     /// # Errors
     /// If the database itself is gone, or cannot be written.
     pub(super) fn check(&mut self) -> Result<(), Fault> {
-        // Errors, such as too many open files, prove nothing.
+        // Every RocksDB database has a file `CURRENT`. Only `Ok(false)` proves that the file is gone; an error, such as
+        // too many open files, does not.
         if matches!(self.path.join("CURRENT").try_exists(), Ok(false)) {
             return Err(damaged(&self.path, "its files were deleted while it was in use").into());
         }
         let Some(found) = write_ahead_files(&self.path) else { return Ok(()) };
         let newest = self.needed.last().copied().unwrap_or(0);
         if !found.is_empty() && self.needed.is_subset(&found) {
+            // Nothing is missing. From now on, also watch the files that RocksDB has begun since the last check.
             self.needed.extend(found.range(newest..));
             return Ok(());
         }
@@ -58,7 +61,8 @@ impl FileWatch {
                 self.path.display()
             );
         }
-        // If the new file has been deleted as well, the next check finds none.
+        // Saving has begun a new write-ahead file, and only that one is needed now. If it has been deleted as well, the
+        // next check finds no file and saves again.
         if let Some(found) = write_ahead_files(&self.path) {
             self.needed = found.last().copied().into_iter().collect();
         }

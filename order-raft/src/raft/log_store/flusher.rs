@@ -11,7 +11,7 @@ use std::{
 
 use crate::{metrics, raft::fault::Fault};
 
-/// The most writes that may wait for an fsync. When the queue is full, the next append blocks.
+/// The maximum number of writes that may wait for an fsync. When the queue is full, the next append blocks.
 const FLUSH_WAITERS_MAX: usize = 16_384;
 
 /// After a write fails, RocksDB refuses later calls with a message that has no cause. The writer and the flusher can
@@ -97,6 +97,7 @@ impl Flusher {
 
 impl Drop for Flusher {
     fn drop(&mut self) {
+        // Dropping the sender closes the channel, which makes the thread sync for the last time and end.
         drop(self.waiters.take());
         let joined = self.thread.take().map(thread::JoinHandle::join);
         if matches!(joined, Some(Err(_))) {
@@ -105,7 +106,9 @@ impl Drop for Flusher {
     }
 }
 
-/// The loop of the flusher thread: takes all queued waiters, syncs once for them, and tells each one the result.
+/// The loop of the flusher thread. It takes all queued waiters, which are callbacks that wait for an fsync, syncs once
+/// for all of them, and calls each one with the result. It ends when the channel closes. `sync` makes all earlier
+/// writes durable; its argument `is_last` is true only for the final sync. `fatal` records a failed sync.
 fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), Fault>) {
     let mut batch: Vec<Waiter> = Vec::new();
     while let Ok(first) = receiver.recv() {
@@ -113,6 +116,7 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
         // Take the waiters before the sync. A waiter is submitted after its write, so the sync covers all of these, but
         // perhaps not one that arrives while it runs.
         batch.extend(receiver.try_iter().take(FLUSH_WAITERS_MAX));
+        // `is_last` is false, because the log stays open.
         let synced = flush(fatal, || sync(false));
         if synced.is_ok() {
             count(batch.len());
@@ -124,14 +128,15 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
             });
         }
     }
-    // The log is closing. Nobody waits for this sync, and `fatal` reports its failure.
+    // The log is closing, so sync once more with `is_last` set. The result can be ignored: nobody waits for this sync,
+    // and `flush` has already reported a failure to `fatal`.
     let _ = flush(fatal, || sync(true));
 }
 
 /// Runs and times one sync, unless the store has already failed. A failure is reported to `fatal`.
 fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<()> {
-    // After a failed fsync, Linux marks the unwritten pages as clean. Another fsync would succeed without them ("Can
-    // Applications Recover from fsync Failures?", USENIX ATC 2020).
+    // Never sync again after a failure. After a failed fsync, Linux marks the unwritten pages as clean, so another
+    // fsync would succeed without them ("Can Applications Recover from fsync Failures?", USENIX ATC 2020).
     fatal.check()?;
     let started = Instant::now();
     let result = sync();

@@ -30,14 +30,16 @@ impl LogStore {
             let message = format!("its state contradicts entry {} of its log, which is committed", last.index);
             return Err(Fault::new(FaultKind::Diverged, message).into());
         }
-        // Log ids must increase, so a leader needs a later term than `last`. A vote in the term of `last` ensures that.
+        // Log ids must increase, so the next leader needs a later term than `last`. If the stored vote is older, store
+        // one in the term of `last`; the next election then has a later term.
         let term = last.leader_id.term;
         let vote = self.read_vote().await?;
         if vote.is_none_or(|vote| vote.leader_id.term < term) {
             self.save_vote(&Vote::new(term, own)).await?;
         }
         if found.is_some() {
-            // `last` is committed, so that entry and those after it never will be.
+            // The log has a different entry at the index of `last`. Because `last` is committed, that different entry
+            // and all after it never will be. Remove them.
             let before = last.index.checked_sub(1).map_or(Ok(None), |index| self.log_id_at(index))?;
             self.truncate_after(before.or(self.bounds().purged)).await?;
         }
@@ -48,6 +50,7 @@ impl LogStore {
     /// The log id of the entry at `index`; `None` if the log has no such entry. Blocks, which does no harm before Raft
     /// has started.
     fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+        // A limit of 0 bytes is enough, because `read_disk` always returns the first entry of the range.
         Ok(self.read_disk(&(index..=index), 0)?.first().map(|entry| entry.log_id))
     }
 }

@@ -155,7 +155,8 @@ impl LogStore {
         sync: impl Fn(&Database) -> Result<(), Fault> + Send + 'static,
     ) -> anyhow::Result<Self> {
         if SyncMark::read(path)?.is_some() {
-            // Opening a damaged log for writing would delete everything after the damage.
+            // Check the log read-only first: opening a damaged log for writing would delete everything after the
+            // damage.
             check_complete(&Database::open_read_only(path)?)?;
         }
         let db = Arc::new(Database::open(path)?);
@@ -170,23 +171,25 @@ impl LogStore {
         let unwritten = Arc::clone(&state);
         let file = Arc::clone(&mark_file);
         let flusher = Flusher::start(Arc::clone(&fatal), move |is_last| {
-            // Before the sync, which need not cover what is written while it runs.
+            // Read the mark before the sync, because the sync may miss what is written while it runs.
             let mark = unwritten.lock().mark;
             let failed =
                 |fault: Fault| fault.during(format_args!("cannot sync the Raft log in {}", synced.path().display()));
-            // No append follows that could carry the committed log id.
+            // The committed log id is normally written with the next append. At the last sync none follows, so write
+            // it.
             if is_last {
                 let mut changes = LogBatch::default();
                 unwritten.lock().take_committed(&synced, &mut changes);
                 synced.write(changes).map_err(failed)?;
             }
             sync(&synced).map_err(failed)?;
-            // After the sync, so that the mark is never ahead of the log; before the waiters run, so that it covers
-            // every acknowledgement.
+            // Write the mark after the sync, so that it is never ahead of the log. Write it before the waiters run, so
+            // that it covers every acknowledgement.
             file.write(mark, is_last).map_err(|error| failed(error.into()))
         })?;
         let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db, on_event: None };
-        // Only now that the file is durable. In the other order, a crash in between would look like a deleted mark.
+        // Record that the mark's file exists only now that it is durable. Otherwise a crash would look like its
+        // deletion.
         log.put_meta(HAS_SYNC_MARK, &())?;
         Ok(log)
     }
@@ -286,6 +289,7 @@ impl LogStore {
         self.write(changes)
     }
 
+    /// Writes `changes` atomically, without syncing. A failure is fatal: it is reported, and all later writes fail.
     fn write(&self, changes: LogBatch) -> io::Result<()> {
         self.fatal.check()?;
         self.db.write(changes).map_err(|fault| {
@@ -344,6 +348,7 @@ impl LogStore {
         Ok(found)
     }
 
+    /// The error for an entry that lies within the log's bounds but is not in the database, which means damage.
     fn missing(&self, index: u64) -> io::Error {
         damaged(self.db.path(), &format!("entry {index} is missing"))
     }
@@ -400,6 +405,7 @@ impl Debug for LogStore {
     }
 }
 
+/// Copies the bounds of `range`, so that they can be moved to another thread.
 fn owned<R: RangeBounds<u64>>(range: &R) -> (Bound<u64>, Bound<u64>) {
     (range.start_bound().cloned(), range.end_bound().cloned())
 }
@@ -412,6 +418,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(owned(&range), usize::MAX).await
     }
 
+    /// Reads the first entries of `[start, end)`: as many as fit into one message to a follower, but at least one.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         self.read(start..end, MESSAGE_ENTRIES_BYTES_MAX).await
     }
@@ -463,6 +470,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
+    /// The last entry known to be committed: the one that still waits in memory to be written, or else the stored one.
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let unwritten = self.state.lock().committed;
         let stored =
@@ -470,6 +478,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(unwritten.or(stored.flatten()))
     }
 
+    /// Adds `entries` to the end of the log, and returns before they are durable. `callback` is called after the fsync.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + Send,
@@ -539,7 +548,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let term = self.state.lock().mark.term;
             on_event(term, EventDetails::Truncated { first: start.max(first), last: last.index });
         }
-        // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
+        // Make the truncation durable now, because a snapshot may be installed next. If a crash brought the old entries
+        // back, they would contradict that snapshot, and Raft would not start.
         self.flushed().await
     }
 
@@ -551,7 +561,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         if bounds.last.is_some_and(|last| last.index <= purged.index && last > purged) {
-            // A snapshot replaces uncommitted entries of a later term. The mark must fit the log before and after that.
+            // A snapshot replaces uncommitted entries of a later term, so the log's last id goes down. Lower the sync
+            // mark first, or a crash after the purge would leave a log that ends before its mark.
             self.lower_mark(bounds.purged).await?;
         }
         let mut state = self.state.lock();

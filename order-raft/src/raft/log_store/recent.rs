@@ -26,20 +26,24 @@ impl Default for RecentEntries {
 }
 
 impl RecentEntries {
+    /// An empty cache that keeps at most `entries_max` entries, with at most `bytes_max` encoded bytes in total.
     fn bounded(bytes_max: usize, entries_max: usize) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max, entries_max }
     }
 
+    /// The log index of the oldest cached entry; `None` if the cache is empty.
     fn first(&self) -> Option<u64> {
         self.entries.front().map(|(_, entry)| entry.log_id.index)
     }
 
+    /// The log index of the newest cached entry; `None` if the cache is empty.
     fn last(&self) -> Option<u64> {
         self.entries.back().map(|(_, entry)| entry.log_id.index)
     }
 
     /// Adds an entry that was appended to the log, and removes the oldest ones if a limit is exceeded.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
+        // The cache must have no gaps, so it starts over if `entry` does not follow the newest cached entry.
         if self.last().is_some_and(|last| last + 1 != entry.log_id.index) {
             self.entries.clear();
             self.bytes = 0;

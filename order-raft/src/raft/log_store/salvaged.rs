@@ -41,7 +41,8 @@ impl SalvagedLog {
         let meta = || -> io::Result<(Option<LogOwner>, Option<LogId>, Option<LogId>)> {
             Ok((db.meta_record(OWNER)?, db.meta_record(PURGED)?, db.meta_record(COMMITTED)?.flatten()))
         };
-        // The entries are in other files than these records.
+        // If these three records are unreadable, note the error and go on. The entries are in other files, and may
+        // still be intact.
         let (owner, purged, committed) = meta().unwrap_or_else(|unreadable| {
             error.get_or_insert(unreadable.into());
             (None, None, None)

@@ -34,7 +34,7 @@ pub fn read(
     let bounds = db.bounds(start)?;
     let indexes = bounds.map_or(0..0, |(_, last)| shown(start, last, after, limit));
     let applied = applied(data)?;
-    // The commit index is stored late, and only committed entries are applied.
+    // The stored commit index can lag. Only committed entries are applied, so use the applied position if it is later.
     let committed = db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().max(applied);
     Ok(StoppedLog {
         cluster_id: owner.as_ref().map(|owner| owner.cluster_id.clone()),
@@ -55,7 +55,8 @@ pub fn read(
     })
 }
 
-/// The indexes to show of a log from `start` to `last`: those after `after`, or else the newest.
+/// Chooses at most `limit` indexes to show of a log that has the entries `start` to `last`. They are the first ones
+/// after the index `after`, or the newest ones if `after` is `None`.
 fn shown(start: u64, last: u64, after: Option<u64>, limit: u64) -> std::ops::Range<u64> {
     let after = after.map_or_else(|| (last + 1).saturating_sub(limit), |after| after.saturating_add(1));
     let from = after.max(start);

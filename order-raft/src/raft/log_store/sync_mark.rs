@@ -66,7 +66,7 @@ impl SyncMark {
     /// Compares this mark with `found`, the actual end of a log. Returns a description of what that log lacks, or
     /// `None` if it has everything up to this mark.
     pub(super) fn missing_from(&self, found: &Self) -> Option<String> {
-        // Log ids are ordered by term first, so the index needs its own comparison.
+        // Log ids are ordered by term first, so a shorter log can have the greater id. Compare the indexes as well.
         let index = |mark: &Self| mark.last.map(|id| id.index);
         if found.last < self.last || index(found) < index(self) {
             let name = |mark: &Self| match mark.last {
@@ -155,8 +155,8 @@ impl SyncMarkFile {
         self.shared.file.write_all_at(&mark.encode(), 0)?;
         let before = std::mem::replace(&mut *written, mark);
         drop(written);
-        // A lower mark announces a truncation. If only the truncation survived a power failure, the log would look
-        // damaged.
+        // A lower mark announces a truncation, so it must be durable first. If only the truncation survived a power
+        // failure, the log would end before its mark and look damaged.
         if is_last || before.missing_from(&mark).is_some() {
             self.shared.file.sync_data()?;
         }
@@ -170,8 +170,9 @@ impl SyncMarkFile {
 }
 
 impl MarkFile {
-    /// The loop of the background thread. It checks the log's files, and syncs the mark if that has changed or was last
-    /// synced a second ago. It ends when the sender of `dropped` is dropped.
+    /// The loop of the background thread. It checks that the log's files still exist. It syncs the mark if the mark
+    /// differs from `synced`, the last synced one, or if the last sync was a second ago. It ends when the sender of
+    /// `dropped` is dropped.
     fn keep_synced(
         &self,
         mut synced: SyncMark,
@@ -188,7 +189,8 @@ impl MarkFile {
                 if self.synced_at.lock().elapsed() < IDLE_SYNC_EVERY {
                     continue;
                 }
-                // Without a write, the sync would not reach the disk.
+                // The mark is unchanged, and this sync only tests whether the disk works. Write the same bytes again,
+                // because otherwise the sync would not reach the disk.
                 self.file.write_all_at(&written.encode(), 0).map_err(failed)?;
             }
             synced = *written;

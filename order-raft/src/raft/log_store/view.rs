@@ -84,6 +84,7 @@ fn item(operation: &Operation) -> Value {
     // Serde wraps the fields in an object with the name of the variant.
     let wrapped = json!(operation);
     let fields = wrapped.as_object().and_then(|wrapper| wrapper.values().next()?.as_object());
+    // Leave out fields that are null, and the flag `is_account_implied` unless it is true.
     let is_set =
         |(name, value): &(&String, &Value)| !value.is_null() && (*name != "is_account_implied" || **value == true);
     for (name, value) in fields.into_iter().flatten().filter(is_set) {
