@@ -483,8 +483,7 @@ impl LocalCluster {
             && started.elapsed() >= REPAIR_TIMEOUT
             && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
         {
-            let replace = advice::command(format!("cluster replace {id}"));
-            print_note(&format!("{name} does not vote: {failure}; if it must be replaced, run: {replace}"));
+            print_note(&format!("{name} does not vote: {failure}"));
             let all = join_all(config.replicas.iter().map(|replica| health(&self.context, config, replica.id))).await;
             if all.iter().flatten().filter(|health| health.role == Role::Joining).count() * 2 >= all.len() {
                 let why = format!(
@@ -493,6 +492,7 @@ impl LocalCluster {
                 );
                 bail!(CliError::new(Exit::Unavailable, why));
             }
+            print_note(&format!("if it must be replaced, run: {}", advice::command(format!("cluster replace {id}"))));
             return Ok(None);
         }
         // The process answers, so it has started. Stop waiting if it is isolated, or if most replicas are missing,

@@ -2,7 +2,7 @@
 //!
 //! The user may have selected a cluster with `--config`, `--data` or `--url`, and the program may not be in the `PATH`.
 //! A plain `bazaar cluster stop` would then fail, or stop another cluster. So the code that writes a message builds the
-//! advised command with [`command`], and formats it into the message:
+//! advised command with `command`, and formats it into the message:
 //!
 //! ```text
 //! the user runs   /opt/bazaar cluster start --data /srv/a

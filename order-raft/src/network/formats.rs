@@ -224,3 +224,54 @@ impl HasFormat for SnapshotResponse<TypeConfig> {
         Ok(Self::new(Vote::from_format(format)?))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use bazaar_shop::codec;
+    use bytes::Bytes;
+    use openraft::{EntryPayload, Membership};
+
+    use super::*;
+    use crate::raft::types::{LogCommand, LogId, Member};
+
+    fn bytes(value: &impl HasFormat) -> Vec<u8> {
+        codec::encode(&value.to_format())
+    }
+
+    /// A round trip would still work after fields or variants have changed places. Old replicas and files would not.
+    #[test]
+    fn the_bytes_of_votes_entries_and_their_messages_stay_the_same() {
+        let id = RaftId { replica: 3, incarnation: 4 };
+        let vote = Vote::new_committed(7, id);
+        let log_id = LogId::new_term_index(6, 9);
+        let member = Member { peers: "p".into(), service: "s".into(), admin: "a".into() };
+        let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)])).unwrap();
+        let command = LogCommand { bytes: Bytes::from_static(&[42]), context: None };
+        let payloads = [EntryPayload::Blank, EntryPayload::Normal(command), EntryPayload::Membership(membership)];
+        let entries = payloads.into_iter().map(|payload| Entry { log_id, payload }).collect();
+        let append =
+            AppendEntriesRequest::<TypeConfig> { vote, prev_log_id: Some(log_id), entries, leader_commit: None };
+        let parts: [&[u8]; 5] = [
+            &[1, 7, 3, 4, 1, 1, 6, 9, 3],
+            &[6, 9, 0],
+            &[6, 9, 1, 1, 42],
+            &[6, 9, 2, 1, 1, 3, 4, 1, 3, 4, 1, b'p', 1, b's', 1, b'a'],
+            &[0],
+        ];
+        assert_eq!(bytes(&append), parts.concat());
+
+        type Response = AppendEntriesResponse<TypeConfig>;
+        assert_eq!(bytes(&Response::Success), [1, 0]);
+        assert_eq!(bytes(&Response::PartialSuccess(Some(log_id))), [1, 1, 1, 6, 9]);
+        assert_eq!(bytes(&Response::Conflict), [1, 2]);
+        assert_eq!(bytes(&Response::HigherVote(vote)), [1, 3, 7, 3, 4, 1]);
+
+        let asked = VoteRequest::<TypeConfig> { vote, last_log_id: Some(log_id), leadership_transfer: false };
+        assert_eq!(bytes(&asked), [1, 7, 3, 4, 1, 1, 6, 9, 0]);
+        assert_eq!(bytes(&VoteResponse::<TypeConfig>::new(vote, Some(log_id), false)), [1, 7, 3, 4, 1, 0, 1, 6, 9]);
+        let transfer = TransferLeaderRequest::<TypeConfig>::new(vote, RaftId::initial(2), Some(log_id));
+        assert_eq!(bytes(&transfer), [1, 7, 3, 4, 1, 2, 0, 1, 6, 9]);
+    }
+}

@@ -160,7 +160,7 @@ impl Node {
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
         let Some(member) = voter.and_then(|voter| self.addresses(&report, voter)) else {
             return Err(conflict(format!(
-                "replica {id} is not a voter; start it with an empty data directory and run: bazaar members add {id}"
+                "replica {id} is not a voter; start it with an empty data directory and add it; see: bazaar members add --help"
             )));
         };
         // `Replace` means that the new incarnation is running, so add it and give it the vote. The promotion fails

@@ -243,10 +243,9 @@ impl Damaged<'_> {
     /// The advice for an operator whose replica has different orders than the majority.
     fn needs_operator(&self) -> anyhow::Error {
         anyhow!(
-            "keep {}, because it may have orders that the others lack, and replace the replica with: bazaar cluster \
-             replace {id} (or start it with an empty data directory and run: bazaar members replace {id})",
-            self.data.display(),
-            id = self.id
+            "keep {}, because it may have orders that the others lack, and replace the replica; see: bazaar members \
+             replace --help",
+            self.data.display()
         )
     }
 }

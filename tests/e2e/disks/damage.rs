@@ -178,7 +178,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     for _ in 0..2 {
         cluster.kill(name);
         cluster.launch(name, false)?;
-        cluster.wait_status("bazaar cluster replace 1").await?;
+        cluster.wait_status("replace the replica; see: bazaar members replace --help").await?;
         cluster.wait_status("cannot lose another replica; replica 1 has different orders than the majority").await?;
     }
     ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));

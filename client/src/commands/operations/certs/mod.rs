@@ -7,7 +7,7 @@
 //! # How the parts work together
 //!
 //! `subjects` lists who gets a certificate: the frontends, the catalog, each replica, the operator and the monitor.
-//! [`issue`] signs the certificates, and [`files`] writes them. [`rotate`] replaces the authority itself, and `show`
+//! `issue` signs the certificates, and `files` writes them. `rotate` replaces the authority itself, and `show`
 //! lists the expiry dates. `bazaar setup` and `bazaar cluster start --secure` use the same code.
 //!
 //! # Invariants

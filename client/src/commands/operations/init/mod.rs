@@ -74,8 +74,9 @@ impl Report for InitReport {
             if self.created { format!("created cluster {id}") } else { format!("cluster {id} already exists") };
         for id in &self.outsiders {
             text += &format!(
-                "\nreplica {id} has a new data directory and does not vote; run 'bazaar members replace {id}', or 'bazaar \
-                 members add {id}' if it was never a member"
+                "\nreplica {id} has a new data directory and does not vote; run {}, or {} if it was never a member",
+                advice::quoted(format!("members replace {id}")),
+                advice::quoted(format!("members add {id}"))
             );
         }
         text

@@ -5,7 +5,7 @@
 //!
 //! # How the parts work together
 //!
-//! [`collect`] builds the report in three stages:
+//! `collect` builds the report in three stages:
 //!
 //! 1. `survey.rs` asks the processes. `outage.rs` classifies each failed request, and `frontends.rs` merges the
 //!    frontends that were asked with the frontends that the cluster knows.
@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //!
-//! - A failed request never fails [`collect`]. The failure becomes a part of the report.
+//! - A failed request never fails `collect`. The failure becomes a part of the report.
 //! - The command succeeds only if the cluster is known to accept trades. A degraded cluster counts as a success.
 //! - No decision depends on the wording of a message.
 //!
@@ -28,7 +28,7 @@
 //! wording     start replica-1, for example with: bazaar cluster start
 //! ```
 //!
-//! Begin reading at [`collect`].
+//! Begin reading at `collect`.
 
 mod diagnosis;
 mod frontends;

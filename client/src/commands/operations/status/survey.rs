@@ -123,8 +123,12 @@ async fn members(replicas: &[Replica], healths: &[Result<Health, Failure>]) -> V
 /// Returns the number of orders that all responding voters have, so that their digests can be compared. Ignores voters
 /// without orders, because a digest over no orders would say nothing about the other voters.
 pub(super) fn digest_number(reports: &[ReplicaReport], voters: &BTreeSet<ReplicaId>) -> u64 {
-    let voting = healths(reports).filter(|health| voters.contains(&health.id));
-    voting.map(|health| health.orders).filter(|orders| *orders > 0).min().unwrap_or(0)
+    let voting = reports.iter().filter(|report| voters.contains(&report.id));
+    voting
+        .filter_map(|report| Some(report.health.as_ref().ok()?.orders))
+        .filter(|orders| *orders > 0)
+        .min()
+        .unwrap_or(0)
 }
 
 /// Asks each replica that has responded for its digest over the orders up to `number`.

@@ -19,7 +19,6 @@ use bazaar_protocol::{
         ReadConsistency,
         stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
-    text::command_line,
 };
 use bazaar_server::Caller;
 use bazaar_shop::{
@@ -142,7 +141,7 @@ impl Report for ImportReport {
         }
         for &OtherPrice { name, price, price_in_file } in &self.other_prices {
             let reprice = Listing::new(fresh_key(), name, ListingChange::Reprice { price: price_in_file });
-            let command = command_line(&reprice);
+            let command = advice::change_stock(&reprice);
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
         lines.extend(self.shortfalls.iter().map(|(name, units)| shortfall_text(*name, *units)));
