@@ -8,7 +8,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends::find,
-        health::{ReplicaReport, healths, newest_leader, voters},
+        health::{ReplicaReport, newest_leader, voters},
     },
 };
 use bazaar_server::Caller;
