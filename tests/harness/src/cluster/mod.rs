@@ -376,6 +376,8 @@ impl Cluster {
 
     /// Starts a process again and waits until it is ready.
     pub async fn restart(&mut self, name: Name) -> Result<()> {
+        // If the process still ran, the new one could find its ports in use.
+        self.kill(name);
         self.launch(name, false)?;
         self.wait_ready(name).await
     }
