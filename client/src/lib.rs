@@ -10,7 +10,7 @@
 //! - [`system`]: all that differs between Linux and macOS.
 //! - [`location`]: which cluster a command means.
 //! - [`output`]: tables, JSON, charts, errors and exit codes.
-//! - [`api`]: typed requests to the processes of a cluster, and their retries.
+//! - [`api`]: typed requests to the processes of a cluster, through the client library in `client/rust`.
 //! - [`load`]: the loop that makes load, with its statistics and its tables.
 //! - [`context`]: the global flags, which every command gets.
 //! - [`local_cluster`]: starts, stops and kills the processes of a cluster on this machine.

@@ -7,13 +7,14 @@ use bazaar_harness::{faults::disk::files, project};
 use regex::Regex;
 
 const README_WORDS_MAX: usize = 1_200;
-const OUTSIDE_DOCS: [&str; 10] = [
+const OUTSIDE_DOCS: [&str; 11] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "SECURITY.md",
     "client/python/README.md",
+    "client/rust/README.md",
     "client/typescript/README.md",
     "examples/tickets/README.md",
     "scripts/README.md",

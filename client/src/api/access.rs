@@ -6,10 +6,13 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use bazaar_protocol::config::{ClusterConfig, TlsConfig};
+use bazaar_protocol::{
+    config::{ClusterConfig, TlsConfig},
+    connection::is_exposed,
+};
 use bazaar_server::{
     Caller, SecurityArgs,
-    client::{UserToken, is_exposed},
+    client::UserToken,
     security::tls::{Connector, Identity},
 };
 use clap::Args;
@@ -70,7 +73,8 @@ impl AccessArgs {
             value.set_sensitive(true);
             token = Some(UserToken { authorization: value, over_http: token_over_http });
         }
-        let caller = connector.caller_for_user(token).with_public_hosts(public_hosts);
+        let caller =
+            connector.caller_for_user(token, stock_bazaar::proxy_from_environment()).with_public_hosts(public_hosts);
         Ok(Access { caller, connector, authorization, has_bundle_token, token_over_http, variables })
     }
 

@@ -7,7 +7,7 @@ use bazaar_protocol::{
     Address, ReplicaId,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
-        admin::{Finding, Inventory, ListingReceipt, ListingRequest, Transfer},
+        admin::{Finding, Inventory, ListingReceipt, Transfer},
         leases::FrontendStatus,
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
@@ -19,13 +19,14 @@ use bazaar_shop::Listing;
 use futures::future::join_all;
 use reqwest::Response;
 use serde::{Serialize, de::DeserializeOwned};
+use stock_bazaar::{Reply, http::successful};
 use tokio::time::timeout;
 
 use crate::{
-    api::frontend::{get_json, post_json, send, successful},
+    api::frontend::{client, get_json, post_json, send},
     output::{
         advice,
-        exit::{CliError, Exit, Failure},
+        exit::{CliError, Exit, Failure, advised},
     },
 };
 
@@ -36,7 +37,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a backup or an audit. A replica reads its whole state before it answers such a request.
 const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout of a request that changes the leader, the members or a stock. It is longer than the server's own
+/// The timeout of a request that changes the leader or the members. It is longer than the server's own
 /// timeout, so that the user sees the server's error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long to wait until all replicas are running and up to date.
@@ -194,7 +195,7 @@ pub fn must_be_permitted<'a, T: 'a>(
     // `failures` is `None` if at least one response succeeded.
     let failures: Option<Vec<&Failure>> = responses.into_iter().map(|response| response.as_ref().err()).collect();
     match failures.into_iter().flatten().find(|failure| failure.is_denied()) {
-        Some(failure) => Err(CliError::caused_by(failure, format!("cannot access the replicas: {failure}"))),
+        Some(failure) => Err(CliError::caused_by(failure, format!("cannot access the replicas: {}", advised(failure)))),
         None => Ok(()),
     }
 }
@@ -214,34 +215,16 @@ pub async fn stocks_at(
     Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
 }
 
-/// The response to a change of a stock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangeReceipt {
-    pub stock_version: u64,
-    /// How many more units are held than exist.
-    pub shortfall: u64,
-    /// Whether the request was a repetition: an earlier request with the same key has already made this change.
-    pub replayed: bool,
-}
-
-/// Sends a change of a stock to the catalog or the frontend at the URL `base`, with `POST /admin/stocks`. If the change
-/// requires a certain version of the stock, `cluster` names the cluster from which that version was read.
+/// Sends a change of a stock to the catalog or the frontend at the URL `base`. If the change requires a certain version
+/// of the stock, `cluster` names the cluster from which that version was read.
 pub async fn change_stock(
     caller: &Caller,
     base: &str,
     listing: &Listing,
     cluster: Option<&str>,
-) -> Result<ChangeReceipt, Failure> {
-    let request = caller.post(format!("{base}/admin/stocks")).timeout(CHANGE_TIMEOUT);
-    let mut request =
-        request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&ListingRequest::from(listing));
-    if let Some(cluster) = cluster {
-        request = request.header(headers::CLUSTER_ID, cluster);
-    }
-    let response = successful(dns::send(request).await?).await?;
-    let replayed = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
-    let Data { data: ListingReceipt { stock_version, shortfall, .. } } = response.json().await?;
-    Ok(ChangeReceipt { stock_version, shortfall, replayed })
+) -> Result<Reply<ListingReceipt>, Failure> {
+    let process = client(caller, &[base.to_owned()]).map_err(|error| Failure::Broken(error.to_string()))?;
+    Ok(process.of_cluster(cluster).change_stock(listing).await?)
 }
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.

@@ -6,7 +6,7 @@ use crate::{
     api::frontend::Frontend,
     output::{
         advice, counted,
-        exit::{CliError, Failure},
+        exit::{CliError, Failure, advised},
     },
 };
 
@@ -37,7 +37,7 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         }
         Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{error}; {step}"),
-            None => failure.to_string(),
+            None => advised(failure),
         },
         Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
     }
@@ -45,7 +45,7 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
 
 /// The message for a failed TLS handshake with `url`.
 pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
-    format!("cannot connect to {url}: {}", Failure::Untrusted(why.clone()))
+    format!("cannot connect to {url}: {}", advised(&Failure::Untrusted(why.clone())))
 }
 
 /// Suggests what a user of the command line can do about an error of the API. The server's own message cannot do that,

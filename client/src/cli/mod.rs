@@ -32,7 +32,7 @@ use crate::{
     context::{Context, GlobalArgs},
     local_cluster::local_credentials,
     output::{
-        exit::Exit,
+        exit::{Exit, flags_to_check},
         terminal::{self, Format},
     },
 };
@@ -253,6 +253,11 @@ async fn run(cli: Cli) -> Result<()> {
     let lacks_tls =
         cli.command.needs_connection() && context.is_default_url && !context.frontend.access().connector().is_on();
     let result = dispatch(context.clone(), cli.command).await;
+    // An error that still contains the failed request has not been explained, so it names no flags.
+    let request = result.as_ref().err().and_then(|error| error.chain().find_map(|cause| cause.downcast_ref()));
+    if let Some(flags) = request.and_then(flags_to_check).filter(|_| context.printer.format == Format::Table) {
+        terminal::print_note(flags);
+    }
     if result.is_err()
         && lacks_tls
         && context.printer.format == Format::Table

@@ -9,6 +9,7 @@ use std::{
 use bazaar_protocol::status::failover::UnixMs;
 use bazaar_shop::IdempotencyKey;
 use serde::{Deserialize, Serialize};
+use stock_bazaar::retry::Attempted;
 
 use super::{
     latency::ms,
@@ -17,7 +18,7 @@ use super::{
     table::{ResultRow, results_table},
 };
 use crate::{
-    api::{frontend::CacheCounts, retry::Attempted},
+    api::frontend::CacheCounts,
     output::{Report, advice, counted},
 };
 

@@ -9,6 +9,10 @@ use std::{
 use bazaar_protocol::{ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use stock_bazaar::{
+    Reply,
+    retry::{Attempted, retrying},
+};
 
 use super::{
     LoadState,
@@ -16,10 +20,6 @@ use super::{
     pace::Pace,
     record::Record,
     report::Request,
-};
-use crate::api::{
-    frontend::Receipt,
-    retry::{Attempted, retrying},
 };
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
@@ -107,20 +107,20 @@ impl Trader {
     /// Looks up a stock, counts the request, and checks that the response is not stale. Returns how many units can be
     /// bought, or `None` if the lookup failed.
     async fn look_up(&mut self, name: StockName) -> Option<u64> {
-        let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.lookup(name)).await;
-        self.show(&sent, |lookup| format!("{name} costs {}, {} left", lookup.stock.price, lookup.stock.quantity));
+        let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.get_stock(name)).await;
+        self.show(&sent, |lookup| format!("{name} costs {}, {} left", lookup.price, lookup.quantity));
         let mut report = self.shared.report.lock();
         report.iterations += 1;
         report.add(Request::Lookup, &sent, self.shared.start.elapsed());
         match sent.result {
             Ok(lookup) => {
                 report.cache.count(lookup.cache);
-                let version = lookup.stock.version;
+                let version = lookup.version;
                 if !self.versions.lookup(name, version) {
                     report.stale_reads += 1;
                     report.complain(format!("stale lookup: {name} had version {version}, which is older than before"));
                 }
-                Some(lookup.stock.quantity)
+                Some(lookup.quantity)
             }
             Err(failure) => {
                 report.fail(Request::Lookup, format!("cannot look up {name}: {failure}"));
@@ -136,7 +136,7 @@ impl Trader {
         // List the key as undecided before sending the trade, so that the user learns the key even if this task is
         // aborted while the trade is in flight.
         report.lock().undecided.insert(key.clone());
-        let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;
+        let sent = retrying(plan.retry_budget, || frontend.create_order(&key, body)).await;
         self.show(&sent, |receipt| {
             let verb = if body.side == Side::Buy { "bought" } else { "sold" };
             format!("order {}: {verb} {} {}", receipt.data.number, body.quantity, body.name)
@@ -148,7 +148,7 @@ impl Trader {
             report.undecided.remove(&key);
         }
         match sent.result {
-            Ok(Receipt { data: order, replayed, cluster_id }) => {
+            Ok(Reply { data: order, replayed, cluster_id, .. }) => {
                 report.accepted += 1;
                 report.replayed += u64::from(replayed);
                 // The time is read under the lock, so the times of all clients are in ascending order.
@@ -193,7 +193,7 @@ impl Trader {
     async fn verify_orders(&self) {
         let mut budget = self.shared.plan.retry_budget;
         for record in &self.acknowledged {
-            let read = retrying(budget, || self.shared.frontend.order(record.number)).await;
+            let read = retrying(budget, || self.shared.frontend.get_order(record.number)).await;
             let mut report = self.shared.report.lock();
             report.add(Request::OrderRead, &read, self.shared.start.elapsed());
             let mismatch = match read.result {

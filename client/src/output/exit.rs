@@ -1,117 +1,28 @@
-//! Errors of requests and commands, and their exit codes.
+//! Errors of commands, and their exit codes.
 
 use std::process::ExitCode;
 
-use bazaar_protocol::{ApiError, CommitStatus, ErrorKind};
-use bazaar_server::CallError;
+use bazaar_protocol::{ApiError, ErrorKind};
 use bazaar_shop::IdempotencyKey;
-use rustls::AlertDescription;
 use serde_json::{Map, Value, json};
+pub use stock_bazaar::Failure;
 
-/// Why a request failed.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum Failure {
-    /// The server refused the connection.
-    #[error("refused")]
-    Refused,
-    /// No response in time.
-    #[error("timeout")]
-    Timeout,
-    /// The TLS handshake failed. The server did not see the request, and a retry does not help.
-    #[error("{}", tls_text(.0))]
-    Untrusted(rustls::Error),
-    /// The connection broke, or the response is not valid.
-    #[error("{0}")]
-    Broken(String),
-    /// A bazaar process answered with an error.
-    #[error("{}", api_text(.0))]
-    Api(ApiError),
-    /// Something else answered, such as a proxy.
-    #[error("status {status}: {text}")]
-    Foreign {
-        status: u16,
-        /// The start of its body.
-        text: String,
-    },
-}
-
-/// Describes a failed TLS handshake, and says which flags to check. An alert means that the server has rejected us.
-fn tls_text(error: &rustls::Error) -> String {
-    let next = "use the operator's --config, or check --certificate";
-    match error {
-        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            format!("not permitted without a certificate; {next}")
+/// Names the flags to check if access was denied. The library's messages cannot, because they serve all programs.
+pub fn flags_to_check(failure: &Failure) -> Option<&'static str> {
+    match (failure, failure.kind()) {
+        (Failure::Untrusted(rustls::Error::AlertReceived(_)), _) => {
+            Some("use the operator's --config, or check --certificate")
         }
-        rustls::Error::AlertReceived(alert) => format!("not permitted with this certificate ({alert:?}); {next}"),
-        _ => format!("TLS handshake failed: {error}; check --config and --ca"),
+        (Failure::Untrusted(_), _) => Some("check --config and --ca"),
+        (_, Some(ErrorKind::Unauthenticated)) => Some("check --token or BAZAAR_TOKEN"),
+        (_, Some(ErrorKind::Forbidden)) => Some("check --token and --certificate"),
+        _ => None,
     }
 }
 
-/// Describes an error response of a bazaar process. If access was denied, the text also says which flags to check.
-fn api_text(error: &ApiError) -> String {
-    let why = &error.message;
-    match error.kind {
-        ErrorKind::Unauthenticated => format!("not permitted: {why}; check --token or BAZAAR_TOKEN"),
-        ErrorKind::Forbidden => format!("not permitted: {why}; check --token and --certificate"),
-        _ => error.to_string(),
-    }
-}
-
-impl Failure {
-    /// Whether the process runs, but a certificate or the token was not accepted. A retry would fail in the same way.
-    pub fn is_denied(&self) -> bool {
-        matches!(self, Self::Untrusted(_))
-            || matches!(self.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden))
-    }
-
-    /// The HTTP status code, or `None` if no response arrived.
-    pub fn status(&self) -> Option<u16> {
-        match self {
-            Self::Api(error) => Some(error.code),
-            Self::Foreign { status, .. } => Some(*status),
-            Self::Refused | Self::Timeout | Self::Untrusted(_) | Self::Broken(_) => None,
-        }
-    }
-
-    /// The kind of the error, if a bazaar process answered.
-    pub fn kind(&self) -> Option<ErrorKind> {
-        if let Self::Api(error) = self { Some(error.kind) } else { None }
-    }
-
-    /// Whether a trade whose request failed in this way may still have happened. `may_be_retry` says whether an earlier
-    /// request may have had the same idempotency key.
-    pub fn leaves_trade_unknown(&self, may_be_retry: bool) -> bool {
-        match self {
-            // The server did not see this attempt, so only an earlier attempt can have made the trade.
-            Self::Refused | Self::Untrusted(_) => may_be_retry,
-            // The frontend may have received the trade, so the outcome is unknown.
-            Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
-            Self::Api(error) => match error.code {
-                // These rejections are final, because a leader has looked up the key. The exception is a plain
-                // `NotFound`, which means that the server lacks the route.
-                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
-                // The leader has found that the basket or order belongs to another token, so nothing has happened.
-                403 if error.outcome == Some(CommitStatus::NotApplied) => false,
-                // The server has refused this attempt, and cannot know whether it was the first one.
-                ..500 => may_be_retry,
-                // An earlier attempt may have been applied, even if this one was not.
-                _ => may_be_retry || error.outcome != Some(CommitStatus::NotApplied),
-            },
-        }
-    }
-}
-
-impl From<reqwest::Error> for Failure {
-    /// Classifies an error of the HTTP client in the same way as the servers classify theirs.
-    fn from(error: reqwest::Error) -> Self {
-        match CallError::from(error) {
-            CallError::Refused => Self::Refused,
-            CallError::Timeout => Self::Timeout,
-            CallError::Untrusted(text) => Self::Untrusted(text),
-            CallError::Broken(text) => Self::Broken(text),
-            CallError::Api(error) => Self::Api(error),
-        }
-    }
+/// Describes a failed request, with the flags to check if access was denied.
+pub fn advised(failure: &Failure) -> String {
+    flags_to_check(failure).map_or_else(|| failure.to_string(), |flags| format!("{failure}; {flags}"))
 }
 
 /// How a command ended. [`Exit::meaning`] explains each.
@@ -265,26 +176,5 @@ mod tests {
     fn an_explicit_code_wins_over_the_failed_request_and_other_errors_are_failures() {
         let error = anyhow::Error::new(Failure::Timeout).context(CliError::new(Exit::Unknown, "outcome unknown"));
         assert_eq!((Exit::of(&error), Exit::of(&anyhow!("other"))), (Exit::Unknown, Exit::Failed));
-    }
-
-    #[test]
-    fn a_trade_failed_only_if_it_certainly_did_not_happen() {
-        let answered = |kind, outcome| {
-            let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
-            Failure::Api(error).leaves_trade_unknown(false)
-        };
-        assert!(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
-        for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
-            assert!(answered(kind, None) && !answered(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
-        }
-        assert!(!answered(ErrorKind::InsufficientQuantity, None));
-        for status in [404, 502] {
-            assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(false));
-        }
-        assert!(
-            Failure::Timeout.leaves_trade_unknown(false) && Failure::Broken("reset".into()).leaves_trade_unknown(false)
-        );
-        assert!(!Failure::Refused.leaves_trade_unknown(false));
-        assert!(!Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(false));
     }
 }

@@ -373,13 +373,15 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
 /// Sends the existing orders after `Last-Event-ID` and closes the connection, so that clients have to reconnect.
 async fn stream(State(state): Shared, headers: HeaderMap) -> Response {
     let mut state = state.lock();
-    let mut after: u64 = headers["last-event-id"].to_str().unwrap().parse().unwrap();
+    let named = headers.get("last-event-id").map(|id| id.to_str().unwrap().parse().unwrap());
+    let mut after: u64 = named.unwrap_or(state.orders.len() as u64);
     state.streams.push(after);
     let mut beginning = ": keep-alive\n\n".to_owned();
     if after > state.orders.len() as u64 {
         beginning += "event: reset\nid: 0\ndata: {\"message\": \"this is another cluster\"}\n\n";
         after = 0;
     }
+    beginning += &format!("event: start\nid: {after}\ndata: {{}}\n\n");
     let rest = state.orders.iter().filter(|order| order.number > after && state.stream_skips != Some(order.number));
     let events = rest.take(state.stream_breaks_after.unwrap_or(usize::MAX)).map(|order| {
         let data = serde_json::to_string(order).unwrap();

@@ -115,7 +115,6 @@ async fn follow_shows_only_new_orders_and_ends_at_the_limit() {
     let fake = Fake::start().await;
     make_orders(&fake, 5);
     let mut running = Running::start(&fake, &["orders", "--follow", "--limit", "2", "--output", "json"]);
-    // The stream is opened after the newest order is known.
     until(|| !fake.state().streams.is_empty()).await;
     make_orders(&fake, 3);
     assert_eq!((running.number("number").await, running.number("number").await), (6, 7));

@@ -11,6 +11,7 @@
 //! | [`api`] | The JSON bodies of the HTTP interfaces. |
 //! | [`internal`], [`query`] | The binary messages on the links between our servers. |
 //! | [`error`] | The one error type that clients see. |
+//! | [`connection`] | Where a token may go, and what a failed connection means. |
 //! | [`config`] | The files that operators write. |
 //! | [`status`] | What processes report about themselves, and what that means for the cluster. |
 //! | [`delay_budget`], [`monotonic_time`] | The arithmetic of leases that several servers share. |
@@ -41,6 +42,7 @@
 
 pub mod api;
 pub mod config;
+pub mod connection;
 pub mod delay_budget;
 pub mod error;
 pub mod internal;

@@ -1,9 +1,13 @@
 //! Rare calls between processes, as JSON over HTTP. Everything that trades wait for uses a [link](crate::link).
 
-use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fmt::Display, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, HeaderValue, Method, header};
-use bazaar_protocol::{Address, ApiError, ErrorKind, api::ErrorBody};
+use bazaar_protocol::{
+    Address, ApiError, ErrorKind,
+    api::ErrorBody,
+    connection::{handshake_failure, is_exposed, root_cause},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::security::tls::{Connector, Tls};
@@ -42,15 +46,6 @@ pub struct UserToken {
     pub authorization: HeaderValue,
     /// Whether the user allows the token to be sent to other machines without TLS.
     pub over_http: bool,
-}
-
-/// Whether a request to this URL could be read on the network: it has no TLS, and leaves this machine. Names other than
-/// `localhost` count as other machines, because their addresses can change.
-pub fn is_exposed(url: &str) -> bool {
-    let Ok(url) = reqwest::Url::parse(url) else { return true };
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    url.scheme() != "https" && !is_local
 }
 
 /// An HTTP client for calls between processes. Clones share its connections.
@@ -119,7 +114,7 @@ impl Caller {
     /// Begins a request. The user's token is added only if nobody on the network could read it, or if the user allows
     /// that. Commands already refuse unsafe addresses that the user types; this check also covers addresses that a
     /// command learns from a response.
-    fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
+    pub fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
         let request = self.client.request(method, url);
         match &self.token {
             Some(token) if token.over_http || !is_exposed(url) => {
@@ -164,16 +159,9 @@ impl Connector {
         Caller::with(self, self.client_builder())
     }
 
-    /// The HTTP client of a user's command. It sends the token, and honours `HTTPS_PROXY` and `NO_PROXY`. A proxy never
-    /// gets requests for this machine.
-    pub fn caller_for_user(&self, token: Option<UserToken>) -> Caller {
-        let variable =
-            |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
-        let mut builder = self.client_builder();
-        if let Ok(proxy) = reqwest::Proxy::https(variable("HTTPS_PROXY")) {
-            let direct = reqwest::NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));
-            builder = builder.proxy(proxy.no_proxy(direct));
-        }
+    /// The HTTP client of a user's command. It sends the token, and uses the proxy if there is one.
+    pub fn caller_for_user(&self, token: Option<UserToken>, proxy: Option<reqwest::Proxy>) -> Caller {
+        let builder = proxy.into_iter().fold(self.client_builder(), reqwest::ClientBuilder::proxy);
         Caller { token, ..Caller::with(self, builder) }
     }
 }
@@ -225,7 +213,7 @@ impl CallError {
     /// Classifies an error of the HTTP or TLS library. `is_connect` says that it occurred while the connection was
     /// being opened.
     pub(crate) fn of(error: &(dyn Error + 'static), is_timeout: bool, is_connect: bool) -> Self {
-        if let Some(reason) = tls_error(error).filter(|reason| is_connect || rejects_certificate(reason)) {
+        if let Some(reason) = handshake_failure(error, is_connect) {
             Self::Untrusted(reason.clone())
         } else if is_timeout {
             // A timeout while connecting is reported as a timeout too, because that is more helpful than "refused".
@@ -233,12 +221,7 @@ impl CallError {
         } else if is_connect {
             Self::Refused
         } else {
-            // Report the innermost cause, which has the most specific message.
-            let mut cause = error;
-            while let Some(source) = cause.source() {
-                cause = source;
-            }
-            Self::Broken(cause.to_string())
+            Self::Broken(root_cause(error))
         }
     }
 }
@@ -249,43 +232,6 @@ impl From<reqwest::Error> for CallError {
     }
 }
 
-/// Whether the server rejected the client's certificate. In TLS 1.3 the client learns this only after it has sent the
-/// request, which the server does not read.
-fn rejects_certificate(error: &rustls::Error) -> bool {
-    use rustls::AlertDescription as Alert;
-    let rustls::Error::AlertReceived(alert) = error else { return false };
-    matches!(
-        alert,
-        Alert::CertificateRequired
-            | Alert::BadCertificate
-            | Alert::UnsupportedCertificate
-            | Alert::CertificateRevoked
-            | Alert::CertificateExpired
-            | Alert::CertificateUnknown
-            | Alert::UnknownCA
-            // The signature does not fit, because another authority of the same name has made it.
-            | Alert::DecryptError
-    )
-}
-
-/// Searches `error` and its chain of causes for an error of rustls, and returns the first one.
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        // The method `source` of an I/O error skips the error that it wraps, so we unwrap I/O errors with `get_ref`.
-        let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        let found = error.downcast_ref::<rustls::Error>();
-        if let Some(found) = found.or_else(|| wrapped?.downcast_ref()) {
-            return Some(found);
-        }
-        cause = match wrapped {
-            Some(wrapped) => Some(wrapped),
-            None => error.source(),
-        };
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -294,7 +240,7 @@ mod tests {
     fn a_token_leaves_this_machine_without_tls_only_if_the_user_allows_it() {
         let has_token = |url: &str, over_http| {
             let token = UserToken { authorization: HeaderValue::from_static("Bearer secret"), over_http };
-            let request = Connector::default().caller_for_user(Some(token)).get(url).build().unwrap();
+            let request = Connector::default().caller_for_user(Some(token), None).get(url).build().unwrap();
             request.headers().contains_key(header::AUTHORIZATION)
         };
         for url in ["https://shop.example", "http://LocalHost:1", "http://127.0.0.2", "http://[::1]:1"] {

@@ -280,8 +280,13 @@ impl Peer {
     /// The peer's last status; `None` if the control link is closed or silent, because the status may then be out of
     /// date.
     pub(crate) fn status(&self) -> Option<PeerStatus> {
+        self.read_status(PeerStatus::clone)
+    }
+
+    /// Like [`Self::status`], but copies only what `read` returns.
+    fn read_status<T>(&self, read: impl FnOnce(&PeerStatus) -> T) -> Option<T> {
         self.link(LinkKind::Control).filter(|link| !link.is_silent())?;
-        self.state().status.as_ref().map(|(status, _)| status.clone())
+        self.state().status.as_ref().map(|(status, _)| read(status))
     }
 
     /// The measured round trip time to the peer; `None` if the control link is closed or has no measurement yet.
@@ -292,7 +297,7 @@ impl Peer {
     /// Returns a timeout for a request to this peer: the time `work` that the request itself may need, plus several
     /// round trips to the peer and several syncs of its disk.
     pub(crate) fn timeout(&self, work: Duration) -> Duration {
-        let sync_time = self.status().map_or(Duration::ZERO, |status| status.sync_time);
+        let sync_time = self.read_status(|status| status.sync_time).unwrap_or_default();
         work + self.round_trip().unwrap_or_default() * ROUND_TRIPS_PER_TIMEOUT + sync_time * SYNCS_PER_TIMEOUT
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod baskets;
 mod exactly_once;
 mod large;
 mod packages;
+mod rust_client;
 mod shop_day;
 mod stock_keeping;
 mod stocks;

@@ -33,14 +33,21 @@ pub fn binary(name: &str) -> PathBuf {
     static FOLDER: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
         let own = env::current_exe()?;
         let folder = own.parent().context("a program lies in a folder")?;
-        // Tests are in `deps`. Tools such as chaos are next to the programs, and their scripts have built both.
-        let Some(programs) = folder.parent().filter(|_| folder.ends_with("deps")) else { return Ok(folder.into()) };
+        // Tools such as chaos are next to the programs, and their scripts have built both.
+        if folder.join(PROGRAMS[0]).exists() {
+            return Ok(folder.into());
+        }
         if let Some(built) = env::var_os(BUILT_PROGRAMS) {
             return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
-        build_programs(programs)?;
-        Ok(programs.into())
+        // Tests are in `deps`, below the programs. The examples in doc comments are in a temporary folder.
+        let programs = match folder.parent() {
+            Some(parent) if folder.ends_with("deps") => parent.into(),
+            _ => project().join("target/release"),
+        };
+        build_programs(&programs)?;
+        Ok(programs)
     });
     FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
 }

@@ -10,12 +10,16 @@ use bazaar_protocol::{Address, ErrorKind, api::StockView};
 use bazaar_shop::{Cents, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
+use stock_bazaar::{
+    Reply, new_key,
+    retry::{Attempted, retrying},
+    types::StockChange,
+};
 
 use crate::{
     api::{
-        admin::{ChangeReceipt, Replica, change_stock, must_be_permitted},
-        frontend::{Frontend, explained, fresh_key},
-        retry::{Attempted, retrying},
+        admin::{Replica, change_stock, must_be_permitted},
+        frontend::{Frontend, explained},
     },
     context::Context,
     output::{
@@ -86,8 +90,7 @@ impl StockArgs {
         experiment: impl AsyncFnOnce(Vec<StockName>) -> Result<T>,
     ) -> Result<T> {
         let frontend = &context.frontend;
-        let listed =
-            retrying(wait, || frontend.stocks()).await.result.map_err(|failure| explained(frontend, &failure))?;
+        let listed = frontend.retry_for(wait).get_stocks().await.map_err(|failure| explained(frontend, &failure))?.data;
         if policy != Policy::ReadOnly {
             frontend.must_permit_trades().await?;
         }
@@ -268,8 +271,8 @@ impl<'a> OwnStocks<'a> {
     }
 
     /// Sends a change of one stock to the catalog, and retries it for up to [`RETRY_BUDGET`].
-    async fn change(&self, name: StockName, change: ListingChange) -> Attempted<ChangeReceipt> {
-        let listing = Listing::new(fresh_key(), name, change);
+    async fn change(&self, name: StockName, change: ListingChange) -> Attempted<Reply<StockChange>> {
+        let listing = Listing::new(new_key(), name, change);
         let caller = self.context.frontend.caller();
         let catalog = caller.url(&self.catalog, "");
         retrying(RETRY_BUDGET, || change_stock(caller, &catalog, &listing, None)).await

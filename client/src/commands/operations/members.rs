@@ -17,7 +17,7 @@ use crate::{
     context::Context,
     output::{
         Report, advice,
-        exit::{CliError, Exit, Failure},
+        exit::{CliError, Exit, Failure, advised},
         or_dash, table, table_text, terminal, verdict_cell,
     },
 };
@@ -222,7 +222,9 @@ impl Cluster {
         for replica in self.replicas.iter().rev() {
             match replica.health().await {
                 Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
-                Err(failure) if failure.is_denied() => why = format!("replica {} may lead: {failure}", replica.id),
+                Err(failure) if failure.is_denied() => {
+                    why = format!("replica {} may lead: {}", replica.id, advised(&failure))
+                }
                 Ok(_) | Err(_) => {}
             }
         }

@@ -7,15 +7,12 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::{
-        admin,
-        frontend::{Frontend, is_http},
-    },
+    api::frontend::{Frontend, is_http},
     commands::WAIT_S_MAX,
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, advised},
     },
 };
 
@@ -77,22 +74,26 @@ pub(super) enum Goal {
 /// Polls until a process at one of the URLs of `process` has reached the `goal`. It asks at least once, even if
 /// `timeout` is zero. Denied access fails at once.
 pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, timeout: Duration) -> Result<()> {
-    let (path, state) = match goal {
-        Goal::Live => ("/livez", "live"),
-        Goal::Ready => ("/readyz", "ready"),
+    let state = match goal {
+        Goal::Live => "live",
+        Goal::Ready => "ready",
     };
     let deadline = Instant::now() + timeout;
     let ready = async {
         loop {
-            let url = process.choose().await;
-            let Err(failure) = admin::probe(process.caller(), &format!("{url}{path}")).await else { return Ok(()) };
+            let Err(failure) = (match goal {
+                Goal::Live => process.get_liveness().await,
+                Goal::Ready => process.get_readiness(None).await,
+            }) else {
+                return Ok(());
+            };
+            let url = process.url();
             if failure.is_denied() {
-                bail!(CliError::caused_by(&failure, format!("cannot access {url}: {failure}")));
+                bail!(CliError::caused_by(&failure, format!("cannot access {url}: {}", advised(&failure))));
             }
             if Instant::now() >= deadline {
                 bail!(CliError::caused_by(&failure, format!("{url} is not {state}: {failure}")));
             }
-            process.note_failure(&failure);
             tokio::time::sleep(PAUSE).await;
         }
     };

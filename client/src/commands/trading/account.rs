@@ -29,7 +29,8 @@ impl Report for AccountView {
 
 /// Runs `bazaar account`.
 pub async fn run(context: &Context, id: &AccountId) -> Result<()> {
-    let account = context.wait_for(context.frontend.account(id)).await;
+    let account = context.wait_for(context.frontend.list_positions(id, None).all()).await;
+    let account = account.map(|positions| AccountView { id: id.clone(), positions });
     context.printer.print(&account.map_err(|failure| explained(&context.frontend, &failure))?);
     Ok(())
 }

@@ -6,12 +6,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow};
-use bazaar_protocol::{
-    api::baskets::{
-        BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody,
-        PricedLineView,
-    },
-    limits::PAGE_ORDERS_MAX,
+use bazaar_protocol::api::baskets::{
+    BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody, PricedLineView,
 };
 use bazaar_shop::{
     AccountId, IdempotencyKey, KeyScope, Operation, Reference,
@@ -25,14 +21,15 @@ use clap::{ArgGroup, Args, Subcommand};
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::{Value, json};
+use stock_bazaar::{Pages, Reply, new_key, types::BasketFilter};
 
 use super::{change::Change, trade::parse_quantity};
 use crate::{
-    api::frontend::{Receipt, explained, fresh_key},
+    api::frontend::explained,
     context::Context,
     output::{
         Report, counted,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, Failure},
         or_dash, table, table_text,
         terminal::{Format, print_note},
     },
@@ -82,7 +79,7 @@ enum BasketCommand {
     Confirm {
         #[command(flatten)]
         args: SettleArgs,
-        /// Confirm only if the basket has this total, such as the amount that was paid.
+        /// Confirm only if the basket has this total: that of the goods that the customer has paid for.
         #[arg(long, value_name = "AMOUNT", value_parser = parse_total)]
         total: Option<Total>,
     },
@@ -195,14 +192,20 @@ struct HoldsArgs {
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         BasketCommand::New(args) => create(context, args).await,
-        BasketCommand::Confirm { args, total } => settle(context, "confirm", args, &ConfirmBody { total }).await,
-        BasketCommand::Cancel(args) => settle(context, "cancel", args, &Nothing {}).await,
+        BasketCommand::Confirm { args: SettleArgs { id, key }, total } => {
+            let change = Change::new(key);
+            settle(context, &change, context.frontend.confirm_basket(&change.key, id, &ConfirmBody { total })).await
+        }
+        BasketCommand::Cancel(SettleArgs { id, key }) => {
+            let change = Change::new(key);
+            settle(context, &change, context.frontend.cancel_basket(&change.key, id)).await
+        }
         BasketCommand::Change(args) => change_hold(context, args).await,
         BasketCommand::Return(args) => return_lines(context, args).await,
         BasketCommand::Holds(args) => holds(context, args).await,
         BasketCommand::Show { id } => {
-            let basket = context.wait_for(context.frontend.basket(id)).await;
-            context.printer.print(&basket.map_err(|failure| explained(&context.frontend, &failure))?);
+            let basket = context.wait_for(context.frontend.get_basket(id)).await;
+            context.printer.print(&basket.map_err(|failure| explained(&context.frontend, &failure))?.data);
             Ok(())
         }
     }
@@ -216,7 +219,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let change = Change::new(key);
     let body = BasketBody { lines, account, reference, hold_seconds };
     Operation::Basket(body.clone().with_key(change.key.clone())).validate().map_err(usage)?;
-    let sent = change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await;
+    let sent = change.send_to_frontend(context, context.frontend.create_basket(&change.key, &body)).await;
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
 }
 
@@ -229,7 +232,7 @@ async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     let change = Change::new(key);
     let body = BasketChangeBody { lines: has_lines.then(|| lines.clone()), hold_seconds };
     BasketAction::from(body.clone()).validate().map_err(usage)?;
-    let request = context.frontend.on_basket::<BasketView>(&change.key, id, "change", &body);
+    let request = context.frontend.change_basket(&change.key, id, &body);
     let sent = change.send_to_frontend(context, request).await;
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &lines))?)
 }
@@ -243,7 +246,7 @@ async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let lines = Some(lines).filter(|lines| !lines.is_empty());
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
-    let request = context.frontend.on_basket::<BasketReturn>(&change.key, id, "returns", &body);
+    let request = context.frontend.return_basket(&change.key, id, &body);
     let sent = change.send_to_frontend(context, request).await;
     // `name_lines` prints why each line was rejected. Its two lists are empty, because a return names lines only by
     // their index, so there are no line numbers or stock names to add.
@@ -321,18 +324,16 @@ fn parse_total(text: &str) -> Result<Total, &'static str> {
     serde_json::from_str(text).map_err(|_| "expected an amount with at most two decimals, such as 31.98")
 }
 
-/// Ends a hold, and prints the basket. `action` is `confirm` or `cancel`.
-async fn settle(context: &Context, action: &str, args: SettleArgs, body: &impl Serialize) -> Result<()> {
-    let change = Change::new(args.key);
-    let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, body);
+/// Waits for a request that ends a hold, and prints the basket.
+async fn settle(
+    context: &Context,
+    change: &Change,
+    request: impl Future<Output = Result<Reply<BasketView>, stock_bazaar::Error>>,
+) -> Result<()> {
     let sent = change.send_to_frontend(context, request).await;
     // The two lists are empty, because this request has no lines whose numbers or stocks the error could name.
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
-
-/// The body of a request without parameters. It is serialized as `{}`.
-#[derive(Serialize)]
-struct Nothing {}
 
 impl Report for BasketReturn {
     fn to_text(&self, _colour: bool) -> String {
@@ -346,13 +347,13 @@ impl Report for BasketReturn {
     }
 }
 
-impl Report for Receipt<BasketReturn> {
+impl Report for Reply<BasketReturn> {
     fn to_text(&self, colour: bool) -> String {
         self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed now)" } else { "" }
     }
 }
 
-impl Report for Receipt<BasketView> {
+impl Report for Reply<BasketView> {
     fn to_text(&self, colour: bool) -> String {
         let note = if self.replayed { " (used before; this is the basket as it is now)" } else { "" };
         format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
@@ -392,24 +393,17 @@ async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
     if args.cancel {
         return cancel_all(context, &args).await;
     }
-    let frontend = &context.frontend;
-    let limit = args.limit as usize;
-    let mut report = HoldsReport { holds: Vec::new(), next_after: Some(args.after) };
-    while let Some(after) = report.next_after
-        && report.holds.len() < limit
-    {
-        let page = frontend.holds(
-            args.account.as_ref(),
-            args.made_by.as_ref(),
-            after,
-            (limit - report.holds.len()).min(PAGE_ORDERS_MAX),
-        );
-        let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
-        report.holds.extend(data);
-        report.next_after = next_after;
-    }
-    context.printer.print(&report);
+    let mut pages = list_holds(context, &args);
+    let holds = context.wait_for(pages.take(args.limit as usize)).await;
+    let holds = holds.map_err(|failure| explained(&context.frontend, &failure))?;
+    context.printer.print(&HoldsReport { holds, next_after: pages.cursor() });
     Ok(())
+}
+
+/// The open holds that match the filters in `args`.
+fn list_holds(context: &Context, args: &HoldsArgs) -> Pages<BasketView, u64> {
+    let filter = BasketFilter { account: args.account.clone(), made_by: args.made_by.clone(), after: Some(args.after) };
+    context.frontend.list_baskets(&filter)
 }
 
 /// The report of `bazaar basket holds --cancel`: the number of holds that were cancelled.
@@ -428,13 +422,12 @@ impl Report for CancelReport {
 async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     let frontend = &context.frontend;
     let mut report = CancelReport { cancelled: 0 };
-    let mut next = Some(args.after);
-    while let Some(after) = next {
-        let page = frontend.holds(args.account.as_ref(), args.made_by.as_ref(), after, CANCELS_AT_ONCE);
-        let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
-        let cancels = data
-            .iter()
-            .map(async |hold| frontend.on_basket::<BasketView>(&fresh_key(), hold.id, "cancel", &Nothing {}).await);
+    let mut pages = list_holds(context, args);
+    while let Some(data) =
+        context.wait_for(pages.next_page(CANCELS_AT_ONCE)).await.map_err(|why| explained(frontend, &why))?
+    {
+        let cancels =
+            data.iter().map(async |hold| frontend.cancel_basket(&new_key(), hold.id).await.map_err(Failure::from));
         for result in context.wait_for(join_all(cancels)).await {
             match result {
                 Ok(_) => report.cancelled += 1,
@@ -443,7 +436,6 @@ async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
                 Err(failure) => return Err(explained(frontend, &failure)),
             }
         }
-        next = next_after;
     }
     context.printer.print(&report);
     Ok(())

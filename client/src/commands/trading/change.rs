@@ -7,9 +7,10 @@ use anyhow::{Result, bail};
 use bazaar_protocol::ErrorKind;
 use bazaar_server::process::output;
 use bazaar_shop::IdempotencyKey;
+use stock_bazaar::new_key;
 
 use crate::{
-    api::frontend::{fresh_key, sentence},
+    api::frontend::sentence,
     context::Context,
     output::{
         Printer, Report,
@@ -28,7 +29,7 @@ pub(crate) struct Change {
 impl Change {
     /// Begins a write with the user's key, or with a random one if the user gave none.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
-        Self { may_be_retry: key.is_some(), key: key.unwrap_or_else(fresh_key) }
+        Self { may_be_retry: key.is_some(), key: key.unwrap_or_else(new_key) }
     }
 
     /// Waits for the response to `request`, which goes to the process at `url`. A signal such as Ctrl-C ends the wait.
@@ -38,7 +39,7 @@ impl Change {
         printer: Printer,
         signals: &mut Signals,
         url: &str,
-        request: impl Future<Output = Result<T, Failure>>,
+        request: impl Future<Output = Result<T, impl Into<Failure>>>,
         explain: fn(&str, &Failure) -> String,
     ) -> Result<T, CliError> {
         // Put the key into the note about the wait, because a command that hangs may be killed before it prints an
@@ -46,7 +47,7 @@ impl Change {
         let awaited = format!("a response from {url} (key {})", self.key);
         tokio::select! {
             biased;
-            response = printer.wait_for(&awaited, request) => response.map_err(|failure| self.failed(&failure, &explain(url, &failure))),
+            response = printer.wait_for(&awaited, request) => response.map_err(Into::into).map_err(|failure| self.failed(&failure, &explain(url, &failure))),
             _ = signals.next() => Err(self.error(Exit::Interrupted, "outcome unknown (interrupted)")),
         }
     }
@@ -56,7 +57,7 @@ impl Change {
     pub(crate) async fn send_to_frontend<T>(
         &self,
         context: &Context,
-        request: impl Future<Output = Result<T, Failure>>,
+        request: impl Future<Output = Result<T, stock_bazaar::Error>>,
     ) -> Result<T, CliError> {
         let mut signals = Signals::handle().map_err(|error| CliError::new(Exit::Failed, format!("{error:#}")))?;
         self.send(context.printer, &mut signals, context.frontend.choose().await, request, sentence).await

@@ -5,10 +5,11 @@ use bazaar_protocol::api::StockView;
 use bazaar_shop::StockName;
 use clap::Args;
 use serde::Serialize;
+use stock_bazaar::Reply;
 
 use super::stocks::stocks_table;
 use crate::{
-    api::frontend::{CacheCounts, Lookup, explained},
+    api::frontend::{CacheCounts, explained},
     context::Context,
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
     output::{
@@ -66,12 +67,9 @@ pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
     let mut latencies = Latencies::default();
     let mut cache = CacheCounts::default();
     let mut newest = None;
+    let frontend = if args.stale { &context.frontend.accept_stale() } else { &*context.frontend };
     for _ in 0..args.repeat {
-        let response = if args.stale {
-            timed(&mut latencies, context.wait_for(context.frontend.lookup_stale(args.name))).await
-        } else {
-            timed(&mut latencies, context.wait_for(context.frontend.lookup(args.name))).await
-        };
+        let response = timed(&mut latencies, context.wait_for(frontend.get_stock(args.name))).await;
         let lookup = response.map_err(|failure| match &failure {
             Failure::Api(error) if error.stale_available => {
                 let message = "no current value is available; add --stale to accept an old one";
@@ -82,7 +80,7 @@ pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
         cache.count(lookup.cache);
         newest = Some(lookup);
     }
-    let Lookup { stock, stale, .. } = newest.expect("at least one lookup was made");
+    let Reply { data: stock, stale, .. } = newest.expect("at least one lookup was made");
     context.printer.print(&QueryReport { stock, cache, stale, repeated: Repeated::of(&latencies) });
     Ok(())
 }

@@ -8,9 +8,10 @@ use bazaar_protocol::{
 use bazaar_shop::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName};
 use clap::Args;
 use serde::Serialize;
+use stock_bazaar::Reply;
 
 use crate::{
-    api::frontend::{Receipt, sentence},
+    api::frontend::sentence,
     commands::trading::change::Change,
     context::Context,
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
@@ -147,9 +148,9 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     for left in (0..repeat).rev() {
         let change = Change::new(key.clone());
         let url = context.frontend.choose().await;
-        let request = context.frontend.trade(&change.key, &body);
+        let request = context.frontend.create_order(&change.key, &body);
         let sent = change.send(context.printer, &mut signals, url, request, sentence);
-        let Receipt { data: order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
+        let Reply { data: order, replayed: was_replay, cluster_id, .. } = match timed(&mut latencies, sent).await {
             Ok(response) => response,
             Err(error) if accepted == 0 => return Err(error.into()),
             Err(error) => return Err(anyhow::Error::new(error).context(format!("after {accepted} accepted trades"))),
@@ -169,7 +170,7 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     change.check_printed()
 }
 
-impl Report for Receipt<OrderView> {
+impl Report for Reply<OrderView> {
     fn to_text(&self, _colour: bool) -> String {
         line(&self.data, self.replayed)
     }
@@ -178,7 +179,7 @@ impl Report for Receipt<OrderView> {
 /// Runs `bazaar return`: returns all or part of a buy.
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(args.key);
-    let frontend = context.frontend.of_cluster(args.number.cluster);
+    let frontend = context.frontend.of_cluster(args.number.cluster.as_deref());
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = ReturnBody { quantity: args.quantity, restock: args.no_restock.then_some(false) };
     let request = frontend.return_order(&change.key, args.number.number, &body);

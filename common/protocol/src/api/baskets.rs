@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use super::not_null;
 
 /// Trades that happen together or not at all.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BasketBody {
     /// Decided in order, so lines with the same stock add up.
@@ -57,6 +57,13 @@ pub struct LineBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(value_type = Option<RequestedPrice>, nullable = false)]
     pub price: Option<Cents>,
+}
+
+impl LineBody {
+    /// A line at the stock's current price, without a limit.
+    pub fn new(name: StockName, side: Side, quantity: Quantity) -> Self {
+        Self { name, side, quantity, limit_price: None, price: None }
+    }
 }
 
 impl From<LineBody> for Line {
@@ -148,14 +155,14 @@ impl From<PricedLine> for PricedLineView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmBody {
-    /// What the customer has paid. If the basket has another total, the error is `basket_changed`, and the hold stays open.
+    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(nullable = false)]
     pub total: Option<Total>,
 }
 
 /// A change of a hold. It needs at least one field.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BasketChangeBody {
     /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.

@@ -228,7 +228,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::api::retry::Attempted;
+    use stock_bazaar::retry::Attempted;
 
     /// Each repeat has two lookups, one of them a cache hit, and perhaps a trade.
     fn point(cache: Cache, repeats: &[(u64, Option<u64>)]) -> Point {

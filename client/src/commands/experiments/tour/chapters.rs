@@ -53,9 +53,9 @@ impl Tour<'_> {
         let order = self.order_of(key).await?;
         let frontend = &self.context.frontend;
         let quantity = Quantity::new(QUANTITY).expect("3 is a valid quantity");
-        let retry = frontend.trade(key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
-        let retry = retry.map_err(|failure| explained(frontend, &failure))?;
-        let lookup = frontend.lookup(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
+        let retry = frontend.create_order(key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
+        let retry = retry.map_err(|error| explained(frontend, &error.into()))?;
+        let lookup = frontend.get_stock(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
         let number = order.number;
         let retried = retry.data.number;
         self.promise(
@@ -64,7 +64,7 @@ impl Tour<'_> {
             format!("the trade is order {number}, its retry is order {retried}"),
         );
         let traded = order.stock_version;
-        let shown = lookup.stock.version;
+        let shown = lookup.version;
         self.promise(
             "lookups include all acknowledged trades",
             shown >= traded,
@@ -236,7 +236,7 @@ impl Tour<'_> {
     /// Reads the order that the trade with this key has made. Fails if the key is unknown or the trade was rejected.
     pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
         let frontend = &self.context.frontend;
-        match frontend.by_key(key).await.map_err(|failure| explained(frontend, &failure))? {
+        match frontend.get_order_by_key(key).await.map_err(|failure| explained(frontend, &failure))?.data {
             KeyOutcome::Order(order) => Ok(order),
             other => bail!("the trade with key {key} was rejected: {other:?}"),
         }

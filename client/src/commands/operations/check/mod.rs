@@ -25,9 +25,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use audit::OrderAudit;
-use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX, query::FindEvents};
+use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join, join_all};
+use stock_bazaar::{retry::retrying, types::EventFilter, types::OrderFilter};
 use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 use tokio::time::Instant;
 
@@ -35,7 +36,6 @@ use crate::{
     api::{
         admin::{Replica, must_be_connected, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
-        retry::retrying,
     },
     context::Context,
     load::record::{Records, parse_records},
@@ -119,7 +119,7 @@ async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<(
     }
     must_be_permitted(&join_all(replicas.iter().map(Replica::members)).await)?;
     // Read only the first order, to find out whether the frontend accepts the token.
-    match frontend.orders(0, 1).await {
+    match frontend.list_orders(&OrderFilter::default()).next_page(1).await {
         Err(failure) if failure.is_denied() => Err(explained(frontend, &failure)),
         _ => Ok(()),
     }
@@ -196,16 +196,14 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
 /// because clients may add events faster than this can read them.
 async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Rebuilt<'_>) -> Result<(), Failure> {
     let newest = retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result?;
-    let mut next = Some(0);
-    while let Some(after) = next.filter(|after| *after < rebuilt.needed() || audit.last_number() < newest) {
-        let wanted = FindEvents { after, limit: PAGE_ORDERS_MAX, ..FindEvents::default() };
-        let page = retrying(PAGE_RETRY_BUDGET, || frontend.events(&wanted)).await.result?;
-        for event in &page.data {
+    let mut pages = frontend.retry_for(PAGE_RETRY_BUDGET).list_events(&EventFilter::default());
+    while (pages.cursor().unwrap_or(0) < rebuilt.needed() || audit.last_number() < newest)
+        && let Some(page) = pages.next_page(PAGE_ORDERS_MAX).await?
+    {
+        for event in &page {
             event.order.iter().for_each(|order| audit.take(order));
             rebuilt.take(event);
         }
-        // Continue only if the position advances, so that a faulty server cannot cause an endless loop.
-        next = page.next_after.filter(|next| *next > after);
     }
     Ok(())
 }
@@ -228,12 +226,12 @@ async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replic
     // its copy can still be compared.
     let (catalog, frontend) = join(
         stocks_at(frontend.caller(), &frontend.caller().url(catalog, ""), ReadConsistency::StaleOk),
-        frontend.stocks(),
+        frontend.get_stocks(),
     )
     .await;
     StockCopies {
         replicas: read_inventories(reachable).await,
         catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),
-        frontend: frontend.map_err(|failure| failure.to_string()),
+        frontend: frontend.map(|reply| reply.data).map_err(|failure| failure.to_string()),
     }
 }

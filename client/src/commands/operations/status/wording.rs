@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     local_cluster::{Verb, command_line},
-    output::{advice, exit::Failure},
+    output::{
+        advice,
+        exit::{Failure, advised},
+    },
 };
 
 pub(super) const NOT_PERMITTED: &str = "not permitted";
@@ -106,9 +109,9 @@ pub(super) fn reason(failure: &Failure) -> String {
     let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
         || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
     if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
-        format!("{NOT_PERMITTED} ({failure})")
+        format!("{NOT_PERMITTED} ({})", advised(failure))
     } else {
-        failure.to_string()
+        advised(failure)
     }
 }
 

@@ -1,17 +1,14 @@
 //! `bazaar orders --events`: lists all changes of the shop, including holds and changes of stocks.
 
 use anyhow::Result;
-use bazaar_protocol::{
-    api::{OrderView, events::EventView},
-    limits::PAGE_ORDERS_MAX,
-    query::FindEvents,
-};
+use bazaar_protocol::api::{OrderView, events::EventView};
 use bazaar_shop::feed::{EventType, UnitChange};
 use serde::Serialize;
+use stock_bazaar::{Bazaar, types::EventFilter};
 
 use super::{LIMIT_DEFAULT, OrdersArgs};
 use crate::{
-    api::frontend::{Frontend, explained},
+    api::frontend::explained,
     context::Context,
     output::{Report, or_dash, table, table_text},
 };
@@ -31,24 +28,20 @@ struct EventsReport {
 /// Reads the events that match `args`, page by page up to the limit, and prints them as a table.
 pub(super) async fn list(
     context: &Context,
-    frontend: &Frontend,
+    frontend: &Bazaar,
     args: &OrdersArgs,
     cluster_id: Option<String>,
 ) -> Result<()> {
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
-    let next_after = Some(args.after.as_ref().map_or(0, |after| after.number));
-    let mut report = EventsReport { events: Vec::new(), next_after, cluster_id };
-    while let Some(after) = report.next_after
-        && report.events.len() < limit
-    {
-        let limit = (limit - report.events.len()).min(PAGE_ORDERS_MAX);
-        let wanted =
-            FindEvents { name: args.stock, account: args.account.clone().into(), after, since: args.since, limit };
-        let page = context.wait_for(frontend.events(&wanted)).await.map_err(|failure| explained(frontend, &failure))?;
-        report.events.extend(page.data);
-        report.next_after = page.next_after;
-    }
-    context.printer.print(&report);
+    let after = args.after.as_ref().map(|after| after.number);
+    let mut pages = frontend.list_events(&EventFilter {
+        name: args.stock,
+        account: args.account.clone(),
+        after,
+        since: args.since,
+    });
+    let events = context.wait_for(pages.take(limit)).await.map_err(|failure| explained(&context.frontend, &failure))?;
+    context.printer.print(&EventsReport { events, next_after: pages.cursor(), cluster_id });
     Ok(())
 }
 

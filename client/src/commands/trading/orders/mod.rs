@@ -19,7 +19,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::frontend::explained,
+    api::frontend::{explained, find_orders},
     context::Context,
     output::{
         Report,
@@ -161,10 +161,11 @@ impl Report for OrdersReport {
 pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     let frontend = &context.frontend;
     let response = match (&args.key, args.number) {
-        (Some(key), _) => context.wait_for(frontend.by_key(key)).await,
+        (Some(key), _) => context.wait_for(frontend.get_order_by_key(key)).await.map(|reply| reply.data),
         (None, number) => {
             let ClusterNumber { number, cluster } = number.expect("the number is required without --key");
-            context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyOutcome::Order)
+            let order = context.wait_for(frontend.of_cluster(cluster.as_deref()).get_order(number)).await;
+            order.map(|reply| KeyOutcome::Order(reply.data))
         }
     };
     let refused = |why: &str| CliError::new(Exit::Refused, why);
@@ -190,13 +191,13 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
         Some(named) => Some(named.to_owned()),
         None => context.frontend.cluster_id().await,
     };
-    let frontend = context.frontend.of_cluster(cluster_id.as_deref().map(Into::into));
+    let frontend = context.frontend.of_cluster(cluster_id.as_deref());
     if args.events {
         return events::list(context, &frontend, &args, cluster_id).await;
     }
     let after = args.after.as_ref().map(|after| after.number);
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
-    let orders = frontend.find_orders(args.stock, args.account.as_ref(), after, limit).await;
+    let orders = find_orders(&frontend, args.stock, args.account.clone(), after, limit).await;
     let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
     context.printer.print(&OrdersReport { orders, cluster_id, args });
     Ok(())

@@ -29,14 +29,11 @@ use bazaar_shop::{
 use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
+use stock_bazaar::{new_key, retry::retrying};
 
 use super::{ChangeTarget, shortfall_text};
 use crate::{
-    api::{
-        admin::{change_stock, stocks_at},
-        frontend::fresh_key,
-        retry::retrying,
-    },
+    api::admin::{change_stock, stocks_at},
     context::Context,
     output::{
         Report, advice, counted,
@@ -140,7 +137,7 @@ impl Report for ImportReport {
             }
         }
         for &OtherPrice { name, price, price_in_file } in &self.other_prices {
-            let reprice = Listing::new(fresh_key(), name, ListingChange::Reprice { price: price_in_file });
+            let reprice = Listing::new(new_key(), name, ListingChange::Reprice { price: price_in_file });
             let command = advice::change_stock(&reprice);
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
@@ -222,7 +219,7 @@ impl ImportReport {
     /// Compares a row of the file with the `existing` stock of that name, and records the result in this report.
     /// Returns the change to send, or `None` if none is needed. Fails if the cluster would reject the change.
     fn plan(&mut self, row: &Row, existing: Option<&StockView>, purpose: Purpose) -> Result<Option<Listing>> {
-        let key = fresh_key();
+        let key = new_key();
         let name = row.name;
         let Some(stock) = existing else {
             name.check_listable()?;

@@ -9,7 +9,7 @@ mod import;
 use anyhow::Result;
 use bazaar_protocol::{
     ClusterNumber,
-    api::{StockView, stock_list::StockPage},
+    api::StockView,
     config::stocks_file::{FIELDS, parse_maximum},
     limits::PAGE_STOCKS_MAX,
 };
@@ -20,15 +20,21 @@ use bazaar_shop::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
+use stock_bazaar::{Reply, types::StockChange};
 
 use crate::{
     api::{
-        admin::{ChangeReceipt, change_stock},
+        admin::change_stock,
         frontend::{Frontend, explained, sentence},
     },
     commands::trading::change::Change,
     context::Context,
-    output::{Report, advice, exit::Failure, table, table_text, terminal::Signals},
+    output::{
+        Report, advice,
+        exit::{Failure, advised},
+        table, table_text,
+        terminal::Signals,
+    },
 };
 
 const EXAMPLES: &str = "\
@@ -322,7 +328,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         }
         ListingChange::Update(_) => format!("updated {name} to version {}", changed.stock_version),
     };
-    let ChangeReceipt { stock_version, shortfall, replayed } = changed;
+    let Reply { data: StockChange { stock_version, shortfall, .. }, replayed, .. } = changed;
     context.printer.print(&ChangeReport { done, name, stock_version, shortfall, key: listing.key, replayed });
     keyed.check_printed()
 }
@@ -338,16 +344,19 @@ async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
 /// Reads all stocks, or those whose names begin with `prefix`. The result always comes from one response, so it shows
 /// one moment.
 async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<StockView>, Failure> {
-    let Some(prefix) = prefix else { return frontend.stocks().await };
-    let page = StockPage { after: None, limit: PAGE_STOCKS_MAX, prefix };
-    let first = frontend.stock_page(&page).await?;
-    // Without a `next_after`, the first page already has all matching stocks.
-    if first.next_after.flatten().is_none() {
-        return Ok(first.data);
+    if let Some(prefix) = &prefix {
+        let mut pages = frontend.list_stocks(prefix, None);
+        let first = pages.next_page(PAGE_STOCKS_MAX).await?;
+        // Without a cursor, the first page already has all matching stocks.
+        if pages.cursor().is_none() {
+            return Ok(first.unwrap_or_default());
+        }
     }
     // Each page would be read at a different moment, so several pages could show half of a basket. Read all stocks at
     // once, and filter them here.
-    Ok(frontend.stocks().await?.into_iter().filter(|stock| stock.name.as_str().starts_with(&page.prefix)).collect())
+    let mut stocks = frontend.get_stocks().await?.data;
+    stocks.retain(|stock| stock.name.as_str().starts_with(prefix.as_deref().unwrap_or_default()));
+    Ok(stocks)
 }
 
 /// The process to which changes of stocks are sent: the frontend or the catalog. An idempotency key means the same
@@ -385,7 +394,7 @@ fn catalog_sentence(url: &str, failure: &Failure) -> String {
             format!("cannot connect to the catalog at {url}; see {}, or check --config", advice::quoted("status"))
         }
         _ if failure.is_denied() => {
-            format!("{failure}; without the operator's rights, use a token with the scope 'manage'")
+            format!("{}; without the operator's rights, use a token with the scope 'manage'", advised(failure))
         }
         _ => sentence(url, failure),
     }

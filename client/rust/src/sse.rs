@@ -1,6 +1,6 @@
 //! Parser for server-sent events.
 
-use anyhow::{Result, bail};
+use crate::error::Failure;
 
 /// The longest line that the parser accepts. Our largest event, a change of all lines of the largest hold, is about
 /// half as long.
@@ -26,7 +26,7 @@ pub(crate) struct Parser {
 
 impl Parser {
     /// Takes the next bytes of the stream. Returns the events that they complete.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>> {
+    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>, Failure> {
         let mut events = Vec::new();
         for byte in bytes {
             let is_second_of_crlf = *byte == b'\n' && self.after_return;
@@ -40,7 +40,7 @@ impl Parser {
                 self.line.push(*byte);
             }
             if self.line.len() > LINE_BYTES_MAX {
-                bail!("the stream has a line of more than {LINE_BYTES_MAX} bytes");
+                return Err(Failure::Broken(format!("the stream has a line of more than {LINE_BYTES_MAX} bytes")));
             }
         }
         Ok(events)

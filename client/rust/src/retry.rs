@@ -1,11 +1,12 @@
-//! Retries of failed requests.
+//! When to repeat a failed request. [`Bazaar`](crate::Bazaar) does this by itself; call [`retrying`] on a client without
+//! retries if you need to count the attempts.
 
 use std::{
     future::Future,
     time::{Duration, Instant},
 };
 
-use crate::output::exit::Failure;
+use crate::error::Failure;
 
 /// The longest wait between two attempts. A failover takes less time than this.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -17,7 +18,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// Decides how long to wait after a failed attempt. Returns `None` if a retry cannot help, or would begin after the
 /// time `budget` is used up. `attempt` counts from 1, and `elapsed` is the time since the first attempt began.
 fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Duration) -> Option<Duration> {
-    if !is_retryable(failure) {
+    if !failure.is_retryable() {
         return None;
     }
     // Prefer the wait that the server asks for with `Retry-After`. Otherwise, double the wait with each attempt.
@@ -25,16 +26,6 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
     let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
     let wait = asked.map_or(grown, |seconds| Duration::from_secs(seconds.into())).min(WAIT_MAX);
     if elapsed + wait < budget { Some(wait) } else { None }
-}
-
-/// Whether the same request may succeed later. Retrying a trade is safe because it has an idempotency key.
-pub fn is_retryable(failure: &Failure) -> bool {
-    match (failure, failure.status()) {
-        (Failure::Untrusted(_), _) => false,
-        // No HTTP status means that no usable response arrived, for example after a timeout or a lost connection.
-        (_, None) => true,
-        (_, Some(status)) => matches!(status, 429 | 502 | 503 | 504),
-    }
 }
 
 /// The result of a request that may have been retried, and what it took to get it.
@@ -49,14 +40,14 @@ pub struct Attempted<T> {
 }
 
 /// Calls `send` until the request succeeds, fails in a way that a retry cannot fix, or has used up the time `budget`.
-pub async fn retrying<T, Fut>(budget: Duration, mut send: impl FnMut() -> Fut) -> Attempted<T>
+pub async fn retrying<T, E: Into<Failure>, Fut>(budget: Duration, mut send: impl FnMut() -> Fut) -> Attempted<T>
 where
-    Fut: Future<Output = Result<T, Failure>>,
+    Fut: Future<Output = Result<T, E>>,
 {
     let start = Instant::now();
     let mut attempt = 1;
     loop {
-        let result = send().await;
+        let result = send().await.map_err(Into::into);
         let elapsed = start.elapsed();
         let wait = result.as_ref().err().and_then(|failure| wait_after(failure, attempt, elapsed, budget));
         let Some(wait) = wait else { return Attempted { result, retries: u64::from(attempt - 1), elapsed } };

@@ -1,0 +1,203 @@
+//! Sets up a client: its frontends, its token, and whom it trusts.
+
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+
+use bazaar_protocol::connection::is_exposed;
+use futures::{FutureExt, future::ready};
+use reqwest::{
+    NoProxy, Proxy, Url,
+    header::{AUTHORIZATION, HeaderMap, HeaderValue},
+};
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use rustls_platform_verifier::BuilderVerifierExt;
+
+use crate::client::{Bazaar, Transport};
+
+/// The time limit for opening a connection, including TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an unused connection is kept. This is well below the idle timeout of the frontends, so that no request uses
+/// a connection that the frontend is just closing.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A setting of the client is invalid. The message says which.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SetupError(String);
+
+/// The settings of a client. Begin with [`Bazaar::builder`].
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Builder {
+    urls: Vec<String>,
+    token: Option<String>,
+    authority: Option<PathBuf>,
+    token_over_http: bool,
+}
+
+impl Bazaar {
+    /// Makes a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects at the
+    /// first call.
+    pub fn new(url: &str) -> Result<Self, SetupError> {
+        Self::builder([url]).build()
+    }
+
+    /// Begins a client that can use any of these frontends. All must belong to one cluster.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # let mut cluster = bazaar_harness::Cluster::prepare("")?.with_frontends(2);
+    /// # cluster.enable_tls_and_tokens()?;
+    /// # cluster.launch_all().await?;
+    /// # let urls = [1, 2].map(|number| cluster.url_of(bazaar_harness::Name::Frontend(number)));
+    /// # let (authority_pem, token) = (cluster.certificate("authority.pem"), "test");
+    /// let bazaar = stock_bazaar::Bazaar::builder(urls).authority(authority_pem).token(token).build()?;
+    /// assert!(bazaar.get_token().await?.scopes.contains(&"trade".to_owned()));
+    /// # Ok(()) }
+    /// ```
+    pub fn builder(urls: impl IntoIterator<Item = impl Into<String>>) -> Builder {
+        Builder { urls: urls.into_iter().map(Into::into).collect(), ..Builder::default() }
+    }
+}
+
+impl Builder {
+    /// Sends this token with every request. Spaces and line ends around it are ignored, so it can come from a file.
+    pub fn token(self, token: impl Into<String>) -> Self {
+        Self { token: Some(token.into()), ..self }
+    }
+
+    /// Trusts only the certificate authorities in this PEM file, in place of those of the operating system. The file is
+    /// read once, so build a new client after it has changed.
+    pub fn authority(self, file: impl Into<PathBuf>) -> Self {
+        Self { authority: Some(file.into()), ..self }
+    }
+
+    /// Allows the token to go to other machines without TLS, where anybody on the network can read it.
+    pub fn token_over_http(self) -> Self {
+        Self { token_over_http: true, ..self }
+    }
+
+    /// Makes the client. Fails if a URL, the token or the authority is invalid, or if others could read the token.
+    pub fn build(self) -> Result<Bazaar, SetupError> {
+        check_urls(&self.urls)?;
+        let mut builder = reqwest::Client::builder()
+            .default_headers(self.headers()?)
+            .tls_backend_preconfigured(self.tls()?)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            // A redirect could lead the token to another server.
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy();
+        if let Some(proxy) = proxy_from_environment() {
+            builder = builder.proxy(proxy);
+        }
+        let client = builder.build().map_err(|error| SetupError(format!("cannot make an HTTP client: {error}")))?;
+        self.build_with(Arc::new(move |method, url| ready(client.request(method, url)).boxed()))
+    }
+
+    /// Makes a client whose requests `transport` begins, for a program that has its own HTTP client. The transport then
+    /// owns TLS and the token, so only the URLs of this builder count.
+    pub fn build_with(self, transport: Transport) -> Result<Bazaar, SetupError> {
+        check_urls(&self.urls)?;
+        Ok(Bazaar::of(self.urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(), transport))
+    }
+
+    /// The headers of every request. Fails if the token may not go to one of the frontends.
+    fn headers(&self) -> Result<HeaderMap, SetupError> {
+        let Some(token) = self.token.as_deref().map(str::trim) else { return Ok(HeaderMap::new()) };
+        if let Some(url) = self.urls.iter().find(|url| is_exposed(url) && !self.token_over_http) {
+            return Err(SetupError(format!("{url} would get the token unencrypted; use https, or token_over_http")));
+        }
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(SetupError("the token is empty, or has characters that no token has".into()));
+        }
+        let mut value = HeaderValue::from_str(&format!("Bearer {token}")).expect("visible ASCII is valid in a header");
+        value.set_sensitive(true);
+        Ok(HeaderMap::from_iter([(AUTHORIZATION, value)]))
+    }
+
+    /// The TLS settings. They name their cryptography, so the program need not install a default for rustls.
+    fn tls(&self) -> Result<ClientConfig, SetupError> {
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions");
+        let needs_tls = self.urls.iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "https"));
+        let config = match &self.authority {
+            Some(file) => config.with_root_certificates(
+                read_authorities(file)
+                    .map_err(|why| SetupError(format!("cannot read the authority {}: {why}", file.display())))?,
+            ),
+            None if needs_tls => config.with_platform_verifier().map_err(|why| {
+                SetupError(format!("cannot load the authorities of this system: {why}; name an authority"))
+            })?,
+            // A small container may have no authorities, and plain HTTP needs none.
+            None => config.with_root_certificates(RootCertStore::empty()),
+        };
+        Ok(config.with_no_client_auth())
+    }
+}
+
+impl fmt::Debug for Builder {
+    /// Leaves the token out, because this text may end up in a log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder").field("urls", &self.urls).finish_non_exhaustive()
+    }
+}
+
+/// Fails unless there is a URL, and each can be continued with the path of an operation.
+fn check_urls(urls: &[String]) -> Result<(), SetupError> {
+    let is_base = |url: Url| {
+        matches!(url.scheme(), "http" | "https") && url.has_host() && url.query().or(url.fragment()).is_none()
+    };
+    let form = "use the form http://host:port or https://host:port";
+    match urls.iter().find(|url| !Url::parse(url).is_ok_and(is_base)) {
+        Some(url) => Err(SetupError(format!("invalid frontend URL '{url}'; {form}"))),
+        None if urls.is_empty() => Err(SetupError(format!("no frontend URL was given; {form}"))),
+        None => Ok(()),
+    }
+}
+
+/// Reads all certificates of a PEM file. There must be at least one.
+fn read_authorities(file: &std::path::Path) -> Result<RootCertStore, Box<dyn std::error::Error>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(file)? {
+        roots.add(certificate?)?;
+    }
+    if roots.is_empty() { Err("it has no certificate".into()) } else { Ok(roots) }
+}
+
+/// The proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`. It never gets requests for this machine. Requests
+/// without TLS use no proxy, because the proxy could read their token.
+pub fn proxy_from_environment() -> Option<Proxy> {
+    let variable = |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
+    let direct = NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));
+    Some(Proxy::https(variable("HTTPS_PROXY")).ok()?.no_proxy(direct))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_are_refused_with_their_reason() {
+        let local = || Bazaar::builder(["http://localhost:1"]);
+        let remote = || Bazaar::builder(["http://localhost:1", "http://10.0.0.1:1"]);
+        for (builder, reason) in [
+            (Bazaar::builder([""; 0]), "no frontend URL"),
+            (Bazaar::builder(["localhost:8080"]), "invalid frontend URL 'localhost:8080'"),
+            (Bazaar::builder(["http://localhost/?a"]), "invalid frontend URL"),
+            (remote().token("secret"), "http://10.0.0.1:1 would get the token unencrypted"),
+            (local().token(" \n"), "the token is empty"),
+            (local().authority("missing.pem"), "cannot read the authority missing.pem"),
+            (local().authority("Cargo.toml"), "it has no certificate"),
+        ] {
+            let error = builder.build().unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+        for builder in [remote(), local().token("secret\n"), remote().token("secret").token_over_http()] {
+            assert!(!format!("{builder:?} {:?}", builder.clone().build().unwrap()).contains("secret"));
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! The client's state, and the attempts of a call: which frontend gets one, how long it waits, and what is repeated.
+//!
+//! For example, a frontend dies before it answers a trade. The client notes the failure. If it knows other frontends,
+//! the next attempt probes them and goes to one that is ready. That attempt has the same key, so it gets the first
+//! attempt's order if there was one.
+
+use std::{
+    fmt,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bazaar_protocol::{api::Data, internal::headers};
+use bazaar_shop::IdempotencyKey;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use reqwest::{Method, RequestBuilder, header};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::sleep;
+
+use crate::{
+    error::{Error, Failure},
+    http::{BufferedResponse, READ_TIMEOUT, send},
+    retry::retrying,
+};
+
+/// How long a call starts new attempts, unless the user says otherwise.
+const RETRY_DEFAULT: Duration = Duration::from_secs(30);
+/// The longest wait for the response to a change.
+///
+/// The frontend's deadline for trades is a setting that the client does not know. So the client waits for as long as
+/// the frontend answers liveness probes. This timeout matters only if the frontend runs but the connection has died.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout of a probe that asks whether a frontend is ready or alive. It must allow for three round trips, which a
+/// new TLS connection and one request take.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Begins a request to a URL, with the credentials of the client.
+pub type Transport = Arc<dyn Fn(Method, String) -> BoxFuture<'static, RequestBuilder> + Send + Sync>;
+
+/// Makes a random idempotency key. If your program may repeat the change after a crash, save the key first.
+pub fn new_key() -> IdempotencyKey {
+    IdempotencyKey::new(&format!("bazaar-{:032x}", rand::random::<u128>())).expect("a short ASCII text")
+}
+
+/// Whether a lookup was answered from the frontend's cache, according to the response header `X-Cache`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CacheUse {
+    /// Answered from the frontend's cache.
+    Hit,
+    /// Fetched from the catalog, and cached.
+    Miss,
+    /// Fetched from the catalog, and not cached.
+    Bypass,
+}
+
+/// The data of a response, and what its headers say. It dereferences to the data, so `reply.price` works.
+///
+/// In JSON, it is the fields of the data, with `replayed` and `cluster_id`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Reply<T> {
+    #[serde(flatten)]
+    pub data: T,
+    /// Whether the request was a repetition: an earlier request with the same key has already made this change.
+    pub replayed: bool,
+    /// The cluster that answered. Save it with an order number or a version; see [`Bazaar::of_cluster`].
+    pub cluster_id: Option<String>,
+    /// For a lookup: identifies this version of the stock.
+    #[serde(skip)]
+    pub etag: Option<String>,
+    /// For a lookup: how the frontend has used its cache.
+    #[serde(skip)]
+    pub cache: Option<CacheUse>,
+    /// For a lookup: whether the values may be outdated; see [`Bazaar::accept_stale`].
+    #[serde(skip)]
+    pub stale: bool,
+}
+
+impl<T: DeserializeOwned> Reply<T> {
+    /// Parses a response whose body is `{"data": …}`.
+    pub(crate) fn of(response: &BufferedResponse) -> Result<Self, Failure> {
+        Ok(Self {
+            data: response.json::<Data<T>>()?.data,
+            replayed: response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true"),
+            cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned),
+            etag: response.header(header::ETAG.as_str()).map(str::to_owned),
+            cache: match response.header(headers::CACHE) {
+                Some("hit") => Some(CacheUse::Hit),
+                Some("miss") => Some(CacheUse::Miss),
+                Some("bypass") => Some(CacheUse::Bypass),
+                _ => None,
+            },
+            stale: response.header(headers::CONSISTENCY) == Some("stale"),
+        })
+    }
+}
+
+impl<T> Deref for Reply<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.data
+    }
+}
+
+/// The frontends that a client knows, and which of them it uses now.
+struct Frontends {
+    /// The base URLs, without trailing slashes. There is at least one.
+    urls: Vec<String>,
+    transport: Transport,
+    /// The index in `urls` of the frontend that gets the requests.
+    current: AtomicUsize,
+    /// Whether to probe the frontends before the next request. This is true at the start, and after a request has
+    /// failed.
+    is_due: AtomicBool,
+}
+
+/// A client for the frontends of one cluster. Cloning is cheap, and clones share their connections.
+#[derive(Clone)]
+pub struct Bazaar {
+    frontends: Arc<Frontends>,
+    pub(crate) cluster: Option<Arc<str>>,
+    pub(crate) accepts_stale: bool,
+    retry: Duration,
+}
+
+impl fmt::Debug for Bazaar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bazaar").field("urls", &self.urls()).field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}
+
+impl Bazaar {
+    /// Makes a client with the default options. `urls` must not be empty.
+    pub(crate) fn of(urls: Vec<String>, transport: Transport) -> Self {
+        let frontends = Frontends { urls, transport, current: AtomicUsize::new(0), is_due: AtomicBool::new(true) };
+        Self { frontends: Arc::new(frontends), cluster: None, accepts_stale: false, retry: RETRY_DEFAULT }
+    }
+
+    /// Returns a clone whose calls start new attempts for this long. With zero, each call makes one attempt.
+    #[must_use]
+    pub fn retry_for(&self, retry: Duration) -> Self {
+        Self { retry, ..self.clone() }
+    }
+
+    /// Returns a clone that names the cluster from which you have an order number or a version, as in
+    /// [`Reply::cluster_id`]. If another cluster answers, for example after a restore, order reads and returns fail,
+    /// because the same number may mean another order there.
+    #[must_use]
+    pub fn of_cluster(&self, cluster_id: Option<&str>) -> Self {
+        Self { cluster: cluster_id.map(Into::into), ..self.clone() }
+    }
+
+    /// Returns a clone whose reads of stocks accept outdated values, and so also work while the catalog is down.
+    #[must_use]
+    pub fn accept_stale(&self) -> Self {
+        Self { accepts_stale: true, ..self.clone() }
+    }
+
+    /// The URL of the current frontend, without a trailing slash.
+    pub fn url(&self) -> &str {
+        &self.frontends.urls[self.frontends.current.load(Ordering::Relaxed)]
+    }
+
+    /// The URLs of all frontends that this client knows.
+    pub fn urls(&self) -> &[String] {
+        &self.frontends.urls
+    }
+
+    /// Returns the URL of the frontend that will get the next request. Every call does this by itself.
+    ///
+    /// If the client knows several frontends, it probes all of them at the start and after a failure, and takes the
+    /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
+    /// explanation.
+    pub async fn choose(&self) -> &str {
+        let Frontends { urls, current, is_due, .. } = &*self.frontends;
+        if urls.len() > 1 && is_due.swap(false, Ordering::Relaxed) {
+            let mut probes = FuturesUnordered::new();
+            for (index, url) in urls.iter().enumerate() {
+                probes.push(async move { (index, self.probe(url, "/readyz").await) });
+            }
+            while let Some((index, response)) = probes.next().await {
+                // A frontend that answers with an API error runs, but is not ready. Use it unless a ready one answers.
+                if matches!(response, Ok(()) | Err(Failure::Api(_))) {
+                    current.store(index, Ordering::Relaxed);
+                }
+                if response.is_ok() {
+                    break;
+                }
+            }
+        }
+        self.url()
+    }
+
+    /// Makes the next attempt probe the frontends again.
+    pub(crate) fn choose_again(&self) {
+        self.frontends.is_due.store(true, Ordering::Relaxed);
+    }
+
+    /// Begins a request for `path` at the frontend `url`.
+    pub(crate) async fn request(&self, method: Method, url: &str, path: &str) -> RequestBuilder {
+        let request = (self.frontends.transport)(method, format!("{url}{path}")).await;
+        with_header(request, headers::CLUSTER_ID, self.cluster.as_deref())
+    }
+
+    /// Succeeds if the frontend at `url` answers a `GET` of `path` quickly and successfully.
+    async fn probe(&self, url: &str, path: &str) -> Result<(), Failure> {
+        let request = (self.frontends.transport)(Method::GET, format!("{url}{path}")).await;
+        send(request.timeout(PROBE_TIMEOUT)).await.map(drop)
+    }
+
+    /// Makes the attempts of one call. `attempt` gets the URL of the frontend that it should use.
+    pub(crate) async fn call<'a, T, F>(&'a self, path: &str, attempt: impl Fn(&'a str) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let attempt = &attempt;
+        let once = || async move {
+            // The guard also acts if the caller drops the call. With a timeout that is shorter than ours, no call
+            // would otherwise get past a silent frontend.
+            let mut guard = ChooseAgain(Some(self));
+            let url = self.choose().await;
+            let result = attempt(url).await;
+            match &result {
+                Err(failure) if failure.is_retryable() => tracing::warn!("{url}{path}: {failure}"),
+                _ => guard.0 = None,
+            }
+            result
+        };
+        retrying(self.retry, once).await.result
+    }
+
+    /// Reads `path`, optionally only if it no longer has this ETag.
+    pub(crate) async fn read(&self, path: &str, if_none_match: Option<&str>) -> Result<BufferedResponse, Failure> {
+        self.call(path, |url| async move {
+            let request = self.request(Method::GET, url, path).await;
+            send(with_header(request, header::IF_NONE_MATCH.as_str(), if_none_match)).await
+        })
+        .await
+    }
+
+    /// Reads `path`, and parses the data of the response.
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Failure> {
+        Reply::of(&self.read(path, None).await?)
+    }
+
+    /// Posts a change under `key`.
+    pub(crate) async fn change<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        key: &IdempotencyKey,
+        body: &impl Serialize,
+    ) -> Result<Reply<T>, Error> {
+        self.post(path, key, &[(headers::IDEMPOTENCY_KEY, key.as_str())], body).await
+    }
+
+    /// Posts a change with these headers. They or the body must make it safe to repeat. `key` is for the error.
+    pub(crate) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        key: &IdempotencyKey,
+        headers: &[(&str, &str)],
+        body: &impl Serialize,
+    ) -> Result<Reply<T>, Error> {
+        let may_have_happened = &AtomicBool::new(false);
+        let attempt = |url| async move {
+            let request = self.request(Method::POST, url, path).await.timeout(CHANGE_TIMEOUT).json(body);
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+            let result = tokio::select! {
+                response = send(request) => response.and_then(|response| Reply::of(&response)),
+                () = self.until_silent(url) => Err(Failure::Timeout),
+            };
+            if result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
+                may_have_happened.store(true, Ordering::Relaxed);
+            }
+            result
+        };
+        let result = self.call(path, attempt).await;
+        result.map_err(|last| Error::of_change(key, last, may_have_happened.load(Ordering::Relaxed)))
+    }
+
+    /// Probes the frontend at `url` about every ten seconds, and returns shortly after a probe has failed.
+    async fn until_silent(&self, url: &str) {
+        loop {
+            sleep(READ_TIMEOUT - PROBE_TIMEOUT).await;
+            if self.probe(url, "/livez").await.is_err() {
+                // A frontend that shuts down refuses the probe, but still answers its open requests. So give the
+                // response a little more time to arrive.
+                return sleep(PROBE_TIMEOUT).await;
+            }
+        }
+    }
+}
+
+/// When it is dropped with a client in it, that client probes its frontends again before the next attempt.
+struct ChooseAgain<'a>(Option<&'a Bazaar>);
+
+impl Drop for ChooseAgain<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|bazaar| bazaar.choose_again());
+    }
+}
+
+/// Adds a header to `request` if there is a value for it.
+pub(crate) fn with_header(request: RequestBuilder, name: &str, value: Option<&str>) -> RequestBuilder {
+    match value {
+        Some(value) => request.header(name, value),
+        None => request,
+    }
+}

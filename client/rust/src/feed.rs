@@ -1,0 +1,238 @@
+//! Follows the stream of orders or of events, and continues at its cursor whenever the connection is lost.
+
+use std::{collections::VecDeque, fmt, time::Duration};
+
+use futures::{Stream, StreamExt, stream::BoxStream};
+use reqwest::{Method, Response, header};
+use serde::{Deserialize, de::DeserializeOwned};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    client::{Bazaar, with_header},
+    error::{Error, Failure},
+    http::{READ_TIMEOUT, successful},
+    sse::{Parser, SseMessage},
+    types::Cursor,
+};
+
+/// The feed reconnects if it receives nothing for this long. A healthy frontend sends comments more often.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The wait before the first attempt to reconnect. It doubles with every connection that delivers no item.
+const WAIT_FIRST: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const EVENT_STREAM: &str = "text/event-stream";
+
+/// Gets the cursor, why the connection was lost, and the wait before the next attempt.
+type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
+
+/// The orders or the events of a cluster as they happen: each once, in order. It waits through any outage. Drop it to
+/// close its connection.
+///
+/// ```
+/// use stock_bazaar::{new_key, types::{Quantity, Side, TradeBody}};
+///
+/// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+/// # let cluster = bazaar_harness::Cluster::start().await?;
+/// # let (bazaar, name) = (stock_bazaar::Bazaar::new(&cluster.url())?, "S1".parse()?);
+/// let trade = TradeBody::new(name, Side::Buy, Quantity::new(1)?);
+/// let mut feed = bazaar.stream_orders(None, None).await?;
+/// let first = bazaar.create_order(&new_key(), &trade).await?;
+/// assert_eq!(feed.next().await?.number, first.number);
+///
+/// // Save the cursor once you have handled an order, and continue there after a restart.
+/// let saved = feed.cursor().to_string();
+/// drop(feed);
+/// let second = bazaar.create_order(&new_key(), &trade).await?;
+/// let mut feed = bazaar.stream_orders(Some(saved.parse()?), None).await?;
+/// assert_eq!(feed.next().await?.number, second.number);
+/// # Ok(()) }
+/// ```
+pub struct Feed<T> {
+    cursor: Cursor,
+    /// The stream keeps the step that is under way, so a dropped call of [`Self::next`] loses nothing.
+    steps: BoxStream<'static, (Cursor, Step<T>)>,
+    on_disconnect: OnDisconnect,
+}
+
+/// What has happened next on the connection.
+enum Step<T> {
+    /// An item, or an error for the user.
+    Result(Result<T, Error>),
+    /// The connection was lost for this reason, and the next attempt follows after this wait.
+    Disconnected(Failure, Duration),
+}
+
+impl<T: DeserializeOwned + Send + 'static> Feed<T> {
+    /// Connects with the usual retries, so that a wrong URL or token is an error here and not an endless wait.
+    pub(crate) async fn open(bazaar: &Bazaar, path: String, after: Option<Cursor>) -> Result<Self, Failure> {
+        let (connection, cursor) = Connection::open(bazaar, &path, after.as_ref()).await?;
+        // From now on, the reader repeats attempts itself, and without an end.
+        let bazaar = bazaar.retry_for(Duration::ZERO);
+        let reader =
+            Reader { bazaar, path, cursor: cursor.clone(), connection: Some(connection), wait: Duration::ZERO };
+        let steps = futures::stream::unfold(reader, |mut reader| async move {
+            let step = reader.step().await;
+            Some(((reader.cursor.clone(), step), reader))
+        });
+        let log = |cursor: &Cursor, why: &Failure, _| tracing::warn!("the feed is disconnected after {cursor}: {why}");
+        Ok(Self { cursor, steps: steps.boxed(), on_disconnect: Box::new(log) })
+    }
+
+    /// Waits for the next item. This is cancel safe, so you can use it in `tokio::select!`.
+    ///
+    /// # Errors
+    /// [`Error::FeedReset`] after a restore, and [`Error::Failed`] if waiting cannot help, for example because the token
+    /// was revoked. After an error, the next call continues at [`Self::cursor`].
+    pub async fn next(&mut self) -> Result<T, Error> {
+        loop {
+            let (cursor, step) = self.steps.next().await.expect("the steps never end");
+            self.cursor = cursor;
+            match step {
+                Step::Result(result) => return result,
+                Step::Disconnected(why, wait) => (self.on_disconnect)(&self.cursor, &why, wait),
+            }
+        }
+    }
+
+    /// How far the feed has been read. It prints as a text such as `7@bazaar-1`, which you can save and parse.
+    pub fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    /// Calls `report` in place of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
+    /// the wait before the next attempt.
+    pub fn on_disconnect(&mut self, report: impl FnMut(&Cursor, &Failure, Duration) + Send + 'static) {
+        self.on_disconnect = Box::new(report);
+    }
+
+    /// Turns the feed into an endless stream of items, each with its cursor.
+    pub fn into_stream(self) -> impl Stream<Item = Result<(Cursor, T), Error>> + Send + Unpin + use<T> {
+        Box::pin(futures::stream::unfold(self, |mut feed| async move {
+            Some((feed.next().await.map(|item| (feed.cursor.clone(), item)), feed))
+        }))
+    }
+}
+
+impl<T> fmt::Debug for Feed<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed").field("cursor", &self.cursor).finish_non_exhaustive()
+    }
+}
+
+/// The data of the message `reset`.
+#[derive(Deserialize)]
+struct Reset {
+    message: String,
+}
+
+/// Reads one connection after another.
+struct Reader {
+    bazaar: Bazaar,
+    path: String,
+    cursor: Cursor,
+    connection: Option<Connection>,
+    /// The wait before the next connection.
+    wait: Duration,
+}
+
+impl Reader {
+    /// Reads until there is something to report.
+    async fn step<T: DeserializeOwned>(&mut self) -> Step<T> {
+        loop {
+            let message = match self.next_message().await {
+                Ok(message) => message,
+                Err(failure) if failure.is_retryable() => return Step::Disconnected(failure, self.disconnect()),
+                Err(failure) => return self.fail(failure),
+            };
+            let (cursor, result) = match parse(&message) {
+                Ok(parsed) => parsed,
+                // The cursor stays, so a caller who goes on gets the same error, and does not skip an item.
+                Err(why) => return self.fail(Failure::Broken(format!("invalid message in the stream: {why}"))),
+            };
+            self.cursor = cursor;
+            if let Some(result) = result {
+                self.wait = Duration::ZERO;
+                return Step::Result(result);
+            }
+        }
+    }
+
+    /// Reads one message, and connects first if necessary.
+    async fn next_message(&mut self) -> Result<SseMessage, Failure> {
+        if self.connection.is_none() {
+            sleep(self.wait).await;
+            self.connection = Some(Connection::open(&self.bazaar, &self.path, Some(&self.cursor)).await?.0);
+        }
+        self.connection.as_mut().expect("it was just opened").next_message().await
+    }
+
+    /// Gives up the connection, and returns the wait before the next one.
+    fn disconnect(&mut self) -> Duration {
+        self.connection = None;
+        self.bazaar.choose_again();
+        self.wait = (self.wait * 2).clamp(WAIT_FIRST, WAIT_MAX);
+        self.wait
+    }
+
+    /// Gives up the connection because of a failure that the user must see.
+    fn fail<T>(&mut self, failure: Failure) -> Step<T> {
+        self.disconnect();
+        Step::Result(Err(failure.into()))
+    }
+}
+
+/// The cursor of a message, and what the user gets for it. The message `start` has only a cursor.
+type Parsed<T> = (Cursor, Option<Result<T, Error>>);
+
+fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<Parsed<T>, Box<dyn std::error::Error + Send + Sync>> {
+    let result = match message.kind.as_str() {
+        "start" => None,
+        "reset" => Some(Err(Error::FeedReset(serde_json::from_str::<Reset>(&message.data)?.message))),
+        _ => Some(Ok(serde_json::from_str(&message.data)?)),
+    };
+    Ok((message.id.as_deref().unwrap_or_default().parse()?, result))
+}
+
+/// One response of a frontend, and the messages that have arrived on it but were not read yet.
+struct Connection {
+    response: Response,
+    parser: Parser,
+    received: VecDeque<SseMessage>,
+}
+
+impl Connection {
+    /// Opens the stream at `path`. Returns the connection and the cursor at which it begins.
+    async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Failure> {
+        let attempt = |url| async move {
+            let request = bazaar.request(Method::GET, url, path).await.header(header::ACCEPT, EVENT_STREAM);
+            let request = with_header(request, "last-event-id", after.map(Cursor::to_string).as_deref());
+            let head = async { successful(request.send().await?).await };
+            let response = timeout(READ_TIMEOUT, head).await.map_err(|_| Failure::Timeout)??;
+            let kind = response.headers().get(header::CONTENT_TYPE);
+            if !kind.is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes())) {
+                return Err(Failure::Foreign { status: response.status().as_u16(), text: "not a stream".into() });
+            }
+            let mut connection = Self { response, parser: Parser::default(), received: VecDeque::new() };
+            let cursor = match after {
+                Some(cursor) => cursor.clone(),
+                // A stream first says where it starts. Without that, a reconnection would skip the items in between.
+                None => (connection.next_message().await?.id.and_then(|id| id.parse().ok()))
+                    .ok_or_else(|| Failure::Broken("invalid response: the stream has no start".into()))?,
+            };
+            Ok((connection, cursor))
+        };
+        bazaar.call(path, attempt).await
+    }
+
+    /// Reads the next complete message. The end of the response is a failure, because a stream has no end.
+    async fn next_message(&mut self) -> Result<SseMessage, Failure> {
+        loop {
+            if let Some(message) = self.received.pop_front() {
+                return Ok(message);
+            }
+            let chunk = timeout(SILENCE_MAX, self.response.chunk()).await.map_err(|_| Failure::Timeout)??;
+            let chunk = chunk.ok_or_else(|| Failure::Broken("closed by the server".into()))?;
+            self.received.extend(self.parser.take(&chunk)?);
+        }
+    }
+}

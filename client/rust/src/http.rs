@@ -1,0 +1,85 @@
+//! One attempt of one request. These functions work for every process of a cluster, so `bazaar` uses them for the
+//! replicas and the catalog too.
+
+use std::time::Duration;
+
+use bazaar_protocol::{api::ErrorBody, text::url_encoded};
+use reqwest::{RequestBuilder, Response, header::HeaderMap};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::error::Failure;
+
+/// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(12);
+/// An error message quotes at most this many characters of an unexpected response.
+const QUOTED_CHARS_MAX: usize = 120;
+
+/// A successful response with its whole body.
+#[derive(Debug)]
+pub struct BufferedResponse {
+    headers: HeaderMap,
+    body: Vec<u8>,
+}
+
+impl BufferedResponse {
+    /// The value of the response header `name`, or `None` if the header is missing or is not ASCII text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+
+    /// Parses the body as JSON. A body that does not fit `T` counts as a broken response.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid response: {error}")))
+    }
+}
+
+/// Sends a request and reads the whole response. A status other than 2xx is an error.
+///
+/// The request's timeout starts again for each chunk of the body. So a long response can cross a slow network, as long
+/// as bytes keep arriving.
+pub async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+    let (client, request) = request.build_split();
+    let mut request = request?;
+    let limit = request.timeout_mut().take().unwrap_or(READ_TIMEOUT);
+    let head = async { successful(client.execute(request).await?).await };
+    let mut response = timeout(limit, head).await.map_err(|_| Failure::Timeout)??;
+    let mut body = Vec::new();
+    while let Some(chunk) = timeout(limit, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(BufferedResponse { headers: response.headers().clone(), body })
+}
+
+/// Returns a successful response as it is, and any other one as an error.
+pub async fn successful(response: Response) -> Result<Response, Failure> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body = response.bytes().await?;
+    match serde_json::from_slice::<ErrorBody>(&body) {
+        Ok(body) => Err(Failure::Api(body.error)),
+        Err(_) => Err(Failure::Foreign { status: status.as_u16(), text: quoted(&body) }),
+    }
+}
+
+/// The beginning of a response body, as text for an error message.
+fn quoted(body: &[u8]) -> String {
+    String::from_utf8_lossy(body).trim().chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// Formats an optional query parameter: `parameter("limit", Some(5))` is `limit=5`.
+pub(crate) fn parameter(name: &str, value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| format!("{name}={}", url_encoded(&value.to_string())))
+}
+
+/// Appends those of the `parameters` that are present to `path`, which may already have some.
+pub(crate) fn with_query(path: &str, parameters: impl IntoIterator<Item = Option<String>>) -> String {
+    let mut path = path.to_owned();
+    for parameter in parameters.into_iter().flatten() {
+        path.push(if path.contains('?') { '&' } else { '?' });
+        path += &parameter;
+    }
+    path
+}

@@ -1,0 +1,277 @@
+//! One method for each operation of the HTTP API, with the name that the OpenAPI description gives it.
+
+use bazaar_protocol::{
+    api::{
+        OrderPage,
+        admin::ListingRequest,
+        baskets::{AccountPage, BasketPage},
+        events::EventPage,
+        stock_list::StockList,
+    },
+    internal::headers,
+    text::url_encoded,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    client::{Bazaar, Reply},
+    error::{Error, Failure},
+    feed::Feed,
+    http::{parameter, with_query},
+    pages::Pages,
+    types::*,
+};
+
+/// Stocks.
+impl Bazaar {
+    /// Looks up a stock. The values include every trade that was acknowledged before the call.
+    pub async fn get_stock(&self, name: StockName) -> Result<Reply<Stock>, Failure> {
+        self.get(&self.stock_path(name)).await
+    }
+
+    /// Looks up a stock, and returns `None` if it still has the [ETag](Reply::etag) of an earlier lookup.
+    pub async fn get_stock_if_changed(&self, name: StockName, etag: &str) -> Result<Option<Reply<Stock>>, Failure> {
+        match self.read(&self.stock_path(name), Some(etag)).await {
+            Err(Failure::Foreign { status: 304, .. }) => Ok(None),
+            response => Reply::of(&response?).map(Some),
+        }
+    }
+
+    /// Reads all stocks in one response, which shows them at one moment.
+    pub async fn get_stocks(&self) -> Result<Reply<Vec<Stock>>, Failure> {
+        self.get(&with_query("/stocks", [self.consistency()])).await
+    }
+
+    /// Lists the stocks whose names begin with `prefix` and follow `after`, by name. Each page shows its own moment.
+    pub fn list_stocks(&self, prefix: &str, after: Option<StockName>) -> Pages<Stock, StockName> {
+        let path = with_query("/stocks", [parameter("prefix", Some(prefix)), self.consistency()]);
+        Pages::new(self, path, "after", after, |response| {
+            response.json().map(|StockList { data, next_after }| (data, next_after.flatten()))
+        })
+    }
+
+    /// Lists, counts, reprices or closes a stock, under the key in `listing`. Needs a token with the scope `manage`. If
+    /// the cluster has no tokens, use a client with the URL of the catalog.
+    pub async fn change_stock(&self, listing: &Listing) -> Result<Reply<StockChange>, Error> {
+        self.change("/admin/stocks", &listing.key, &ListingRequest::from(listing)).await
+    }
+
+    /// The path of a lookup.
+    fn stock_path(&self, name: StockName) -> String {
+        with_query(&format!("/stocks/{}", url_encoded(name.as_str())), [self.consistency()])
+    }
+
+    /// The query parameter that accepts outdated values, if this client does.
+    fn consistency(&self) -> Option<String> {
+        parameter("consistency", self.accepts_stale.then_some("stale"))
+    }
+}
+
+/// Orders.
+impl Bazaar {
+    /// Buys or sells.
+    pub async fn create_order(&self, key: &IdempotencyKey, trade: &TradeBody) -> Result<Reply<Order>, Error> {
+        self.change("/orders", key, trade).await
+    }
+
+    /// Buys or sells only if the stock still has the [ETag](Reply::etag) of a lookup.
+    pub async fn create_order_if_unchanged(
+        &self,
+        key: &IdempotencyKey,
+        trade: &TradeBody,
+        etag: &str,
+    ) -> Result<Reply<Order>, Error> {
+        self.post("/orders", key, &[(headers::IDEMPOTENCY_KEY, key.as_str()), ("if-match", etag)], trade).await
+    }
+
+    /// Sends up to 8,192 trades, and returns their results in the same order. Each trade has its own key, and fails on
+    /// its own. If the outcome of the call is unknown, the error names the first key; repeat the whole batch then.
+    pub async fn create_orders(&self, batch: &TradeBatchBody) -> Result<Vec<BatchResult>, Error> {
+        let Some(first) = batch.orders.first() else { return Ok(Vec::new()) };
+        Ok(self.post("/orders/batch", &first.key, &[], batch).await?.data)
+    }
+
+    /// Reads an order.
+    pub async fn get_order(&self, number: u64) -> Result<Reply<Order>, Failure> {
+        self.get(&format!("/orders/{number}")).await
+    }
+
+    /// Reads what has become of the change with this key. After the error `key_not_found`, a request that is in flight
+    /// can still happen.
+    pub async fn get_order_by_key(&self, key: &IdempotencyKey) -> Result<Reply<KeyResult>, Failure> {
+        // URL parsers remove the path segments `.` and `..`, so these two keys are sent in quotes. The frontend accepts
+        // that form too.
+        let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
+        self.get(&format!("/orders/by-key/{}", url_encoded(&key))).await
+    }
+
+    /// Lists orders by number.
+    pub fn list_orders(&self, filter: &OrderFilter) -> Pages<Order, u64> {
+        let OrderFilter { name, ref account, after, before, newest_first } = *filter;
+        // The bound at which the list begins is its cursor. The other one is the same for all pages.
+        let (cursor, start, end) = if newest_first {
+            ("before", before, parameter("after", after))
+        } else {
+            ("after", after, parameter("before", before))
+        };
+        let order = parameter("order", newest_first.then_some("desc"));
+        let path = with_query("/orders", [parameter("name", name), parameter("account", account.as_ref()), order, end]);
+        Pages::new(self, path, cursor, start, |response| {
+            response.json().map(|OrderPage { data, next_after, next_before }| (data, next_after.or(next_before)))
+        })
+    }
+
+    /// Returns all or part of an earlier buy. Call it on a client [`of_cluster`](Self::of_cluster), or it can return
+    /// another order after a restore.
+    pub async fn return_order(
+        &self,
+        key: &IdempotencyKey,
+        number: u64,
+        body: &ReturnBody,
+    ) -> Result<Reply<Order>, Error> {
+        self.change(&format!("/orders/{number}/returns"), key, body).await
+    }
+
+    /// Follows the orders, like [`Self::stream_events`]. Orders have their own cursors.
+    pub async fn stream_orders(
+        &self,
+        after: Option<Cursor>,
+        account: Option<&AccountId>,
+    ) -> Result<Feed<Order>, Failure> {
+        Feed::open(self, with_query("/orders/stream", [parameter("account", account)]), after).await
+    }
+}
+
+/// Baskets and accounts.
+impl Bazaar {
+    /// Trades all lines or none, or holds them. A repeated call returns the basket as it is now, so look at its `state`.
+    ///
+    /// ```
+    /// use stock_bazaar::types::{BasketBody, BasketState, ConfirmBody, LineBody, Quantity, Side};
+    ///
+    /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+    /// # let cluster = bazaar_harness::Cluster::start().await?;
+    /// # let (bazaar, name) = (stock_bazaar::Bazaar::new(&cluster.url())?, "S1".parse()?);
+    /// let lines = vec![LineBody::new(name, Side::Buy, Quantity::new(2)?)];
+    /// let body = BasketBody { lines, hold_seconds: Some(600), ..BasketBody::default() };
+    /// let hold = bazaar.create_basket(&"cart-17".parse()?, &body).await?;
+    /// assert_eq!(bazaar.get_stock(name).await?.held, 2);
+    ///
+    /// let paid = ConfirmBody { total: Some(hold.total) };
+    /// let basket = bazaar.confirm_basket(&"cart-17/confirm".parse()?, hold.id, &paid).await?;
+    /// assert_eq!(basket.state, BasketState::Confirmed);
+    /// # Ok(()) }
+    /// ```
+    pub async fn create_basket(&self, key: &IdempotencyKey, basket: &BasketBody) -> Result<Reply<Basket>, Error> {
+        self.change("/baskets", key, basket).await
+    }
+
+    /// Reads a basket.
+    pub async fn get_basket(&self, id: u64) -> Result<Reply<Basket>, Failure> {
+        self.get(&format!("/baskets/{id}")).await
+    }
+
+    /// Lists the open holds by id.
+    pub fn list_baskets(&self, filter: &BasketFilter) -> Pages<Basket, u64> {
+        let BasketFilter { account, made_by, after } = filter;
+        let path =
+            with_query("/baskets", [parameter("account", account.as_ref()), parameter("token", made_by.as_ref())]);
+        Pages::new(self, path, "after", *after, |response| {
+            response.json().map(|BasketPage { data, next_after }| (data, next_after))
+        })
+    }
+
+    /// Buys what a hold has reserved. Pass the total of the goods that the customer has paid for, and use another key
+    /// than the one that made the basket.
+    pub async fn confirm_basket(
+        &self,
+        key: &IdempotencyKey,
+        id: u64,
+        body: &ConfirmBody,
+    ) -> Result<Reply<Basket>, Error> {
+        self.change(&format!("/baskets/{id}/confirm"), key, body).await
+    }
+
+    /// Releases what a hold has reserved. A hold ends only once, so a repetition is safe even with a new key.
+    pub async fn cancel_basket(&self, key: &IdempotencyKey, id: u64) -> Result<Reply<Basket>, Error> {
+        self.change(&format!("/baskets/{id}/cancel"), key, &json!({})).await
+    }
+
+    /// Gives a hold other lines, a new deadline, or both.
+    pub async fn change_basket(
+        &self,
+        key: &IdempotencyKey,
+        id: u64,
+        body: &BasketChangeBody,
+    ) -> Result<Reply<Basket>, Error> {
+        self.change(&format!("/baskets/{id}/change"), key, body).await
+    }
+
+    /// Returns lines of a confirmed basket. The `total` of the result is negative. A repeated call gets it again, so
+    /// give the refund a key too.
+    pub async fn return_basket(
+        &self,
+        key: &IdempotencyKey,
+        id: u64,
+        body: &BasketReturnBody,
+    ) -> Result<Reply<BasketReturn>, Error> {
+        self.change(&format!("/baskets/{id}/returns"), key, body).await
+    }
+
+    /// Lists what an account owns and holds, by the name of the stock.
+    pub fn list_positions(&self, account: &AccountId, after: Option<StockName>) -> Pages<Position, StockName> {
+        Pages::new(self, format!("/accounts/{}", url_encoded(account.as_str())), "after", after, |response| {
+            response.json().map(|AccountPage { data, next_after }| (data.positions, next_after))
+        })
+    }
+}
+
+/// Events.
+impl Bazaar {
+    /// Lists the changes of the shop by number.
+    pub fn list_events(&self, filter: &EventFilter) -> Pages<Event, u64> {
+        let EventFilter { name, ref account, after, since } = *filter;
+        let query = [parameter("name", name), parameter("account", account.as_ref()), parameter("since", since)];
+        Pages::new(self, with_query("/events", query), "after", after, |response| {
+            response.json().map(|EventPage { data, next_after }| (data, next_after))
+        })
+    }
+
+    /// Follows the events after a cursor, optionally only those of one account. The cursor `"0".parse()?` is the
+    /// beginning. Without a cursor, the feed has the events that happen after this call.
+    pub async fn stream_events(
+        &self,
+        after: Option<Cursor>,
+        account: Option<&AccountId>,
+    ) -> Result<Feed<Event>, Failure> {
+        Feed::open(self, with_query("/events/stream", [parameter("account", account)]), after).await
+    }
+}
+
+/// The service.
+impl Bazaar {
+    /// Reads what this client's token permits.
+    pub async fn get_token(&self) -> Result<Reply<Token>, Failure> {
+        self.get("/token").await
+    }
+
+    /// Reads which replica accepts trades.
+    pub async fn get_leader(&self) -> Result<Reply<Leader>, Failure> {
+        self.get("/leader").await
+    }
+
+    /// Returns as soon as a frontend takes trades, or reaches the replica with this id.
+    pub async fn get_readiness(&self, replica: Option<u64>) -> Result<(), Failure> {
+        self.read(&with_query("/readyz", [parameter("replica", replica)]), None).await.map(drop)
+    }
+
+    /// Returns as soon as a frontend runs.
+    pub async fn get_liveness(&self) -> Result<(), Failure> {
+        self.read("/livez", None).await.map(drop)
+    }
+
+    /// Reads the OpenAPI description.
+    pub async fn get_description(&self) -> Result<Value, Failure> {
+        self.read("/openapi.json", None).await?.json()
+    }
+}

@@ -1,0 +1,108 @@
+//! Lists, which the API sends in pages.
+
+use std::fmt::Display;
+
+use bazaar_protocol::{internal::headers, limits::PAGE_ORDERS_MAX};
+
+use crate::{
+    client::Bazaar,
+    error::Failure,
+    http::{BufferedResponse, parameter, with_query},
+};
+
+/// Takes a response apart into its items and the cursor of the next page.
+type Parse<T, C> = fn(&BufferedResponse) -> Result<(Vec<T>, Option<C>), Failure>;
+
+/// A list of items `T` that is read page by page. `C` is its cursor: the number, id or name of an item.
+///
+/// After a failure or a dropped call, the list is where it was before the call, so you can go on.
+///
+/// ```
+/// use stock_bazaar::{new_key, types::{OrderFilter, Quantity, Side, TradeBody}};
+///
+/// # #[tokio::main] async fn main() -> anyhow::Result<()> {
+/// # let cluster = bazaar_harness::Cluster::start().await?;
+/// # let (bazaar, name) = (stock_bazaar::Bazaar::new(&cluster.url())?, "S1".parse()?);
+/// for _ in 0..3 {
+///     bazaar.create_order(&new_key(), &TradeBody::new(name, Side::Buy, Quantity::new(1)?)).await?;
+/// }
+/// let mut orders = bazaar.list_orders(&OrderFilter { newest_first: true, ..OrderFilter::default() });
+/// assert_eq!(orders.take(1).await?[0].number, 3);
+/// assert_eq!(orders.all().await?.len(), 2);
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a list reads nothing until you ask for its items"]
+pub struct Pages<T, C> {
+    bazaar: Bazaar,
+    /// The path, with the parameters that are the same for all pages.
+    path: String,
+    /// The name of the parameter that takes the cursor.
+    cursor_name: &'static str,
+    cursor: Option<C>,
+    is_over: bool,
+    parse: Parse<T, C>,
+}
+
+impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
+    pub(crate) fn new(
+        bazaar: &Bazaar,
+        path: String,
+        cursor_name: &'static str,
+        cursor: Option<C>,
+        parse: Parse<T, C>,
+    ) -> Self {
+        Self { bazaar: bazaar.clone(), path, cursor_name, cursor, is_over: false, parse }
+    }
+
+    /// Reads one page of at most `size` items, where `size` is limited to between 1 and 1,000. Returns `None` after the
+    /// last page. A page can be short or empty although more follows.
+    pub async fn next_page(&mut self, size: usize) -> Result<Option<Vec<T>>, Failure> {
+        if self.is_over {
+            return Ok(None);
+        }
+        let query =
+            [parameter("limit", Some(size.clamp(1, PAGE_ORDERS_MAX))), parameter(self.cursor_name, self.cursor)];
+        let response = self.bazaar.read(&with_query(&self.path, query), None).await?;
+        let (items, next) = (self.parse)(&response)?;
+        if next.is_some() && next == self.cursor {
+            return Err(Failure::Broken("invalid response: the list does not advance".into()));
+        }
+        // After a restore, the next page must fail, and not continue in another history.
+        if let Some(cluster) = response.header(headers::CLUSTER_ID) {
+            self.bazaar.cluster = Some(cluster.into());
+        }
+        (self.cursor, self.is_over) = (next, next.is_none());
+        Ok(Some(items))
+    }
+
+    /// Reads the next `count` items. There are fewer only at the end of the list.
+    pub async fn take(&mut self, count: usize) -> Result<Vec<T>, Failure> {
+        // A copy advances, so that the items of the first pages are not skipped if a later page fails.
+        let mut ahead = Self { bazaar: self.bazaar.clone(), path: self.path.clone(), ..*self };
+        let mut items = Vec::new();
+        while items.len() < count
+            && let Some(page) = ahead.next_page(count - items.len()).await?
+        {
+            items.extend(page);
+        }
+        *self = ahead;
+        Ok(items)
+    }
+
+    /// Reads all remaining items into memory.
+    pub async fn all(mut self) -> Result<Vec<T>, Failure> {
+        self.take(usize::MAX).await
+    }
+
+    /// The `after` (or `before`, if the newest come first) with which a new list continues this one. It is `None` after
+    /// the last page.
+    pub fn cursor(&self) -> Option<C> {
+        self.cursor
+    }
+
+    /// The cluster that the numbers of the items belong to; see [`Bazaar::of_cluster`].
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.bazaar.cluster.as_deref()
+    }
+}

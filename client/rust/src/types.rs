@@ -1,0 +1,71 @@
+//! The values in requests and responses. They are the servers' own types, so both sides agree on every field.
+//!
+//! A value checks its limits when it is made. Parse names, keys and prices from text, as in `"GameStart".parse()?` and
+//! `"15.99".parse::<Cents>()?`. Amounts of money are whole cents, and print with two decimals.
+
+pub use bazaar_protocol::{
+    ApiError, ClusterNumber as Cursor, CommitStatus, ErrorKind,
+    api::{
+        BatchResult, ErrorBody, KeyOutcome as KeyResult, KeyedTradeBody, LeaderView as Leader, OrderView as Order,
+        RejectionView as Rejection, StockView as Stock, TradeBatchBody, TradeBody, TradeReceipt,
+        admin::{InventoryStock, ListingReceipt as StockChange},
+        baskets::{
+            BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView as Basket, ConfirmBody, LineBody,
+            PositionView as Position, PricedLineView as PricedLine, ReturnBody,
+        },
+        events::EventView as Event,
+    },
+    error::LineError,
+};
+pub use bazaar_shop::{
+    AccountId, Cents, IdempotencyKey, KeyScope, Listing, ListingChange, Quantity, Reference, Sellers, Side, StockName,
+    Timestamp,
+    basket::BasketState,
+    feed::{EventType, UnitChange},
+    operation::{QuantityChange, ReturnedLine, Since, Update},
+    values::{InvalidValue, Total},
+};
+
+/// What a token permits.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+pub struct Token {
+    /// `None` if the request has needed no token.
+    pub name: Option<String>,
+    /// Such as `read` and `trade`. If the cluster has no tokens, these are all scopes.
+    pub scopes: Vec<String>,
+    /// The only account that the token sees and trades as.
+    pub account: Option<AccountId>,
+}
+
+/// Selects the orders of a list. The default selects all, oldest first.
+#[derive(Debug, Clone, Default)]
+pub struct OrderFilter {
+    pub name: Option<StockName>,
+    pub account: Option<AccountId>,
+    /// Only orders with a higher number.
+    pub after: Option<u64>,
+    /// Only orders with a lower number.
+    pub before: Option<u64>,
+    pub newest_first: bool,
+}
+
+/// Selects the open holds of a list. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub struct BasketFilter {
+    pub account: Option<AccountId>,
+    /// The name of the token that has made the hold. This needs the scope `admin`.
+    pub made_by: Option<KeyScope>,
+    /// Only baskets with a higher id.
+    pub after: Option<u64>,
+}
+
+/// Selects the events of a list. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub struct EventFilter {
+    pub name: Option<StockName>,
+    pub account: Option<AccountId>,
+    /// Only events with a higher number.
+    pub after: Option<u64>,
+    /// Skips the events before the first one with this time or a later one.
+    pub since: Option<Timestamp>,
+}
