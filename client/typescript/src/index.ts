@@ -179,7 +179,7 @@ export class Bazaar {
     return this.#items("/baskets", options, "account", "madeBy");
   }
 
-  /** Pass what was paid as `{ total: paid }`. Use another key than the one that made the basket. */
+  /** Pass the `total` that the hold had when the payment began. Do not use the key that made the basket. */
   async confirmBasket(
     id: number,
     body: types.ConfirmBody = {},
