@@ -1,145 +1,127 @@
-"""The steps of a purchase. The rule: the money that the shop keeps equals the tickets that its customers own.
+"""The steps of a purchase. The shop keeps money only for tickets that its customers own, and for their shipping.
 
-    holding -> held -> paying -> sold -> returning
-       |                  |                  |
-       +--------------> ended <--------------+
+`start_purchase` holds the tickets and asks the provider for a payment. The customer sees its amount and pays.
+`finish_purchase` runs on the provider's notice, and either sells the tickets or refunds the payment.
 
-A purchase is one attempt to buy. Its state says what must happen next, and is saved before that happens. Each step has
-an idempotency key, so it has one outcome, however often it runs. After a crash, the shop simply runs the step again.
+Each step can run twice, in parallel, or again after a crash. The basket and the payment say how far a purchase is. The
+shop itself only records whose payment it is, and whether the customer has asked for a refund.
 """
 
 import logging
-import sqlite3
-import time
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 
-from payments import Payments
+from payments import Payment, Payments, run_sql
 from stock_bazaar import Bazaar, Rejected
-from stock_bazaar.types import Line
+from stock_bazaar.types import Basket, Line
 
 STOCK = "Ticket"
-SCHEMA = """CREATE TABLE IF NOT EXISTS purchases (
-    key TEXT PRIMARY KEY, account TEXT, quantity INTEGER, hold_seconds INTEGER, state TEXT, note TEXT DEFAULT '',
-    basket INTEGER, total TEXT, expires REAL, card TEXT, not_before REAL DEFAULT 0)"""
-NOT_HELD = {
-    "insufficient_quantity": "There are not enough tickets left.",
-    "account_limit": "That would be more tickets than one person may have.",
-}
-DECLINED = "Your card was declined. You have paid nothing."
-TOO_LATE = "Your reservation was no longer valid when the payment arrived. You have your money back."
-RETURNED = "You have returned the tickets, and have your money back."
+SHIPPING = Decimal("2.50")
+# `refund` is NULL until the customer asks for one. Then it is 'asked', and in the end 'done' or 'refused'.
+SCHEMA = "CREATE TABLE IF NOT EXISTS purchases (attempt TEXT PRIMARY KEY, account TEXT, payment TEXT, refund TEXT)"
 
 
 @dataclass(frozen=True)
 class Purchase:
-    key: str
-    account: str
-    quantity: int
-    hold_seconds: int  # Saved, because a repeated request must be the same, even if the setting has changed.
-    state: str
-    note: str  # For the customer.
-    basket: int
-    total: str
-    expires: float
-    card: str
-    not_before: float  # When the pretended slow bank answers.
+    attempt: str
+    payment: Payment
+    basket: Basket
+    refund: str | None
+
+    @property
+    def state(self) -> str:
+        """What the customer sees: held, paying, sold, returning or ended."""
+        if self.refund == "asked":
+            return "returning"
+        if self.payment.status == "open" and self.basket["state"] == "held":
+            return "held"
+        if self.payment.status != "paid" or self.payment.refunded:
+            return "ended"
+        total = Decimal(self.payment.metadata["total"])
+        return "sold" if self.basket["state"] == "confirmed" and self.basket["total"] == total else "paying"
 
 
 class Checkout:
     def __init__(self, bazaar: Bazaar, payments: Payments, file: Path, hold_seconds: int):
         self.bazaar, self.payments, self.file, self.hold_seconds = bazaar, payments, file, hold_seconds
-        self._run(SCHEMA)
+        run_sql(file, SCHEMA)
 
-    # What a customer can do. A second click finds the purchase in another state, and changes nothing.
+    def start_purchase(self, attempt: str, account: str, quantity: int) -> None:
+        """Holds the tickets, and makes a payment for them. Raises `Rejected` if they cannot be held."""
+        lines: list[Line] = [{"name": STOCK, "type": "buy", "quantity": quantity}]
+        hold = self.bazaar.create_basket(
+            {"lines": lines, "account": account, "hold_seconds": self.hold_seconds, "reference": attempt}, key=attempt
+        )
+        if hold["state"] != "held":
+            return
+        # The key names the basket, so one payment never pays for two baskets.
+        metadata = {"attempt": attempt, "basket": str(hold["id"]), "total": str(hold["total"])}
+        payment = self.payments.create(f"{attempt}-{hold['id']}", hold["total"] + SHIPPING, metadata)
+        run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
 
-    def reserve(self, key: str, account: str, quantity: int) -> None:
-        sql = "INSERT OR IGNORE INTO purchases (key, account, quantity, hold_seconds, state) VALUES (?, ?, ?, ?, 'holding')"
-        self._run(sql, key, account, quantity, self.hold_seconds)
-        self.advance(key)
+    def finish_purchase(self, payment: Payment) -> None:
+        """Handles a notice of the provider. If this raises an error, the notice comes again."""
+        basket, total = self._basket_of(payment), Decimal(payment.metadata["total"])
+        id = basket["id"]
 
-    def pay(self, key: str, card: str) -> None:
-        not_before = time.time() + self.hold_seconds + 1 if card == "slow" else 0
-        self._move(key, "held", "paying", card=card, not_before=not_before)
-        self.advance(key)
+        # End the hold. A confirmation is rejected if the hold has expired, was changed, or lacks units after a count.
+        if basket["state"] == "held" and payment.status == "paid":
+            with suppress(Rejected):
+                basket = self.bazaar.confirm_basket(id, {"total": total})  # The total of the tickets, without shipping.
+        if basket["state"] == "held":
+            with suppress(Rejected):
+                self.bazaar.cancel_basket(id)
+            basket = self.bazaar.get_basket(id)
 
-    def give_back(self, key: str) -> None:
-        self._move(key, "sold", "returning")
-        self.advance(key)
+        # A hold ends only once. So every run sees the same final state, and only that decides about the money.
+        if basket["state"] == "held":
+            raise RuntimeError(f"cannot end hold {id}; use a token with the same name as in start_purchase")
+        if basket["state"] == "confirmed":
+            if basket["total"] != total:
+                raise RuntimeError(f"basket {id} was confirmed with another total; settle the payment by hand")
+        elif payment.status == "paid":
+            self.payments.refund(payment.id)
+
+    def ask_for_refund(self, purchase: Purchase) -> None:
+        """Saves the request first, so that the worker finishes it after a crash, even if the customer has left."""
+        if purchase.state == "sold":
+            run_sql(self.file, "UPDATE purchases SET refund = 'asked' WHERE attempt = ?", purchase.attempt)
+            self._take_back(purchase.attempt, purchase.payment)
+
+    def work(self) -> None:
+        """One round of the worker: receives the provider's notices, and finishes the refunds that were interrupted."""
+        self.payments.notify(self.finish_purchase)
+        for attempt, payment in run_sql(self.file, "SELECT attempt, payment FROM purchases WHERE refund = 'asked'"):
+            self._take_back(attempt, self.payments.get(payment))
 
     def purchases(self, account: str) -> list[Purchase]:
-        return self._run("SELECT * FROM purchases WHERE account = ? ORDER BY rowid DESC", account)
+        """The purchases of a customer, newest first."""
+        sql = "SELECT attempt, payment, refund FROM purchases WHERE account = ? ORDER BY rowid DESC"
+        rows = [(attempt, self.payments.get(id), refund) for attempt, id, refund in run_sql(self.file, sql, account)]
+        return [Purchase(attempt, payment, self._basket_of(payment), refund) for attempt, payment, refund in rows]
 
-    # What the shop does then.
-
-    def resume(self) -> None:
-        """Continues all that a crash or an outage has interrupted, also if the customer never comes back."""
-        for purchase in self._run("SELECT * FROM purchases WHERE state NOT IN ('held', 'sold', 'ended')"):
-            self.advance(purchase.key)
-
-    def advance(self, key: str) -> None:
-        """Takes steps until the purchase waits for something. Several threads or processes may do this at once."""
-        steps = {"holding": self._hold, "paying": self._pay, "returning": self._return}
-        while due := self._run("SELECT * FROM purchases WHERE key = ? AND not_before <= ?", key, time.time()):
-            if due[0].state not in steps:
-                return
-            try:
-                steps[due[0].state](due[0])
-            except Exception as error:
-                # Never guess an outcome. The state stays, and `resume` asks again with the same key.
-                logging.warning("purchase %s must wait: %r", key, error)
-                return
-
-    def _hold(self, purchase: Purchase) -> None:
-        # 1. Hold the tickets at their price.
-        lines: list[Line] = [{"name": STOCK, "type": "buy", "quantity": purchase.quantity}]
+    def _take_back(self, attempt: str, payment: Payment) -> None:
         try:
-            hold = self.bazaar.create_basket(
-                {"lines": lines, "account": purchase.account, "hold_seconds": purchase.hold_seconds}, key=purchase.key
-            )
-        except Rejected as error:
-            kind = error.error["lines"][0]["kind"] if "lines" in error.error else error.kind
-            self._move(purchase.key, "holding", "ended", note=NOT_HELD.get(kind, "Tickets are not on sale right now."))
-            return
-        expires = datetime.fromisoformat(hold["expires"]).timestamp()
-        self._move(purchase.key, "holding", "held", basket=hold["id"], total=str(hold["total"]), expires=expires)
-
-    def _pay(self, purchase: Purchase) -> None:
-        # 2. Take the payment.
-        paid = self.payments.charge(purchase.key, Decimal(purchase.total), purchase.card)
-
-        # 3. Confirm what was paid. With this key a rejection is final, so no later run delivers what we refund.
-        if paid is not None:
+            basket = self._basket_of(payment)
+            # A rejection can mean that the box office has taken the tickets back already, or that the customer has
+            # passed them on. So the orders decide: the money goes back if all tickets are back, whoever returned them.
             with suppress(Rejected):
-                self.bazaar.confirm_basket(purchase.basket, {"total": paid}, key=f"{purchase.key}/confirm")
-                self._move(purchase.key, "paying", "sold")
-                return
+                self.bazaar.return_basket(basket["id"], key=f"{attempt}/return")
+            orders = [self.bazaar.get_order(number) for number in basket["orders"]]
+            are_back = all(order.get("returned") == order["quantity"] for order in orders)
+            if are_back:
+                self.payments.refund(payment.id)
+            outcome = "done" if are_back else "refused"
+            run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)
+        except Exception as error:
+            # Never guess an outcome. The request stays, and the worker tries again.
+            logging.warning("the refund of %s must wait: %r", payment.id, error)
 
-        # 4. End the hold, and only then refund. If somebody else has confirmed it, a person must look at it.
-        try:
-            self.bazaar.cancel_basket(purchase.basket)
-        except Rejected as error:
-            if error.kind != "hold_expired":
-                raise
-        self.payments.refund(purchase.key)
-        self._move(purchase.key, "paying", "ended", note=DECLINED if paid is None else TOO_LATE)
-
-    def _return(self, purchase: Purchase) -> None:
-        # The tickets come back first, and then the money.
-        self.bazaar.return_basket(purchase.basket, key=f"{purchase.key}/return")
-        self.payments.refund(purchase.key)
-        self._move(purchase.key, "returning", "ended", note=RETURNED)
-
-    def _move(self, key: str, old: str, new: str, **fields: object) -> None:
-        """Changes the state, unless somebody else was faster."""
-        columns = "".join(f", {name} = ?" for name in fields)
-        self._run(
-            f"UPDATE purchases SET state = ?{columns} WHERE key = ? AND state = ?", new, *fields.values(), key, old
-        )
-
-    def _run(self, sql: str, *values: object) -> list[Purchase]:
-        with closing(sqlite3.connect(self.file, isolation_level=None, timeout=30)) as database:
-            return [Purchase(*row) for row in database.execute(sql, values)]
+    def _basket_of(self, payment: Payment) -> Basket:
+        basket = self.bazaar.get_basket(int(payment.metadata["basket"]))
+        # A new cluster uses the same ids again.
+        if basket.get("reference") != payment.metadata["attempt"]:
+            raise RuntimeError(f"basket {basket['id']} belongs to another purchase; settle the payment by hand")
+        return basket

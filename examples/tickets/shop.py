@@ -1,4 +1,4 @@
-"""A ticket shop. This file has its pages; checkout.py has what happens to tickets and money."""
+"""A ticket shop. This file has its pages and its worker; checkout.py has what happens to tickets and money."""
 
 import argparse
 import hashlib
@@ -7,17 +7,16 @@ import os
 import secrets
 import threading
 import time
-import uuid
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 from flask import Flask, abort, make_response, redirect, render_template, request
 from werkzeug import Response
 from werkzeug.serving import make_server
 
-from checkout import STOCK, Checkout
+from checkout import SHIPPING, STOCK, Checkout
 from payments import Payments
-from stock_bazaar import Bazaar, BazaarError
+from stock_bazaar import Bazaar, BazaarError, Rejected
 
 QUANTITIES = (1, 2)
 CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Bank that pays too late"}
@@ -35,18 +34,18 @@ def create_app(checkout: Checkout) -> Flask:
     def page() -> Response:
         cookie = request.cookies.get("visitor") or secrets.token_urlsafe()
         try:
-            stock = checkout.bazaar.get_stock(STOCK, timeout=3)
+            stock, purchases = checkout.bazaar.get_stock(STOCK, timeout=3), checkout.purchases(account_of(cookie))
         except BazaarError as error:
-            logging.warning("cannot read the stock: %s", error)
-            stock = None
-        purchases = checkout.purchases(account_of(cookie))
-        # The form has the id of the next purchase, so a double click reserves once.
+            logging.warning("cannot read the stock or the baskets: %s", error)
+            stock, purchases = None, []
+        # The form has the id of the next attempt, so a double click reserves once.
         html = render_template(
             "shop.html",
             stock=stock,
             purchases=purchases,
-            next_id=uuid.uuid4(),
-            now=time.time(),
+            attempt=secrets.token_hex(12),
+            seconds_until=lambda deadline: int(datetime.fromisoformat(deadline).timestamp() - time.time()),
+            shipping=SHIPPING,
             quantities=QUANTITIES,
             cards=CARDS,
         )
@@ -55,31 +54,46 @@ def create_app(checkout: Checkout) -> Flask:
         response.set_cookie("visitor", cookie, max_age=timedelta(days=365), httponly=True, samesite="Lax")
         return response
 
-    @app.post("/purchases/<uuid:id>/<action>")
-    def act(id: uuid.UUID, action: str) -> Response:
+    @app.post("/purchases/<string(length=24):attempt>/<action>")
+    def act(attempt: str, action: str) -> Response:
         account = account_of(request.cookies.get("visitor") or abort(403))
-        # With the account in the key, nobody can name the purchase of another customer.
-        key = f"{account}/{id}"
+        if not (attempt.isascii() and attempt.isalnum()):
+            abort(404)
         quantity, card = request.form.get("quantity", 0, type=int), request.form.get("card", "")
         if action == "reserve" and quantity in QUANTITIES:
-            checkout.reserve(key, account, quantity)
-        elif action == "pay" and card in CARDS:
-            checkout.pay(key, card)
+            checkout.start_purchase(attempt, account, quantity)
+            return redirect("/", 303)
+        purchase = next((own for own in checkout.purchases(account) if own.attempt == attempt), None) or abort(404)
+        if action == "pay" and card in CARDS:
+            # A real provider serves this form itself, and then sends the customer back to the shop. The shop looks for
+            # the result at once, so that the customer need not wait for the worker.
+            checkout.payments.pay(purchase.payment.id, card, checkout.hold_seconds + 1 if card == "slow" else 0)
+            checkout.payments.notify(checkout.finish_purchase, only=purchase.payment.id)
         elif action == "refund":
-            checkout.give_back(key)
+            checkout.ask_for_refund(purchase)
         else:
             abort(400)
         return redirect("/", 303)
 
+    @app.errorhandler(BazaarError)
+    def failed(error: BazaarError) -> Response:
+        if isinstance(error, Rejected) and "lines" in error.error:
+            return redirect(f"/?problem={error.error['lines'][0]['kind']}", 303)
+        if isinstance(error, Rejected) or error.kind == "key_reused":
+            return redirect(f"/?problem={error.kind}", 303)
+        # The outcome may be unknown. A reload sends the same attempt again, and so reserves at most once.
+        logging.warning("cannot handle %s: %s", request.path, error)
+        return make_response("We cannot do that right now. Please reload this page in a moment.", 503)
+
     return app
 
 
-def keep_resuming(checkout: Checkout) -> None:
+def keep_working(checkout: Checkout) -> None:
     while True:
         try:
-            checkout.resume()
+            checkout.work()
         except Exception:
-            logging.exception("cannot resume the purchases; trying again")
+            logging.exception("the worker has failed; trying again")
         time.sleep(1)
 
 
@@ -90,13 +104,17 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=8000)
     parser.add_argument("--hold-seconds", type=int, default=30)
     parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the folder for the databases")
+    parser.add_argument("--only", choices=["web", "worker"], help="run only this part of the shop")
     args = parser.parse_args()
     if not 1 <= args.hold_seconds <= 604_800:
         parser.error("--hold-seconds: expected 1 to 604800")
     args.data.mkdir(parents=True, exist_ok=True)
     bazaar = Bazaar(*args.url, token=os.getenv("BAZAAR_TOKEN"), authority=os.getenv("BAZAAR_CA"), retry_seconds=5)
     checkout = Checkout(bazaar, Payments(args.data / "payments.sqlite"), args.data / "shop.sqlite", args.hold_seconds)
-    threading.Thread(target=keep_resuming, args=[checkout], daemon=True).start()
+    if args.only == "worker":
+        return keep_working(checkout)
+    if args.only != "web":
+        threading.Thread(target=keep_working, args=[checkout], daemon=True).start()
     server = make_server("127.0.0.1", args.port, create_app(checkout), threaded=True)
     print(f"open http://127.0.0.1:{server.port}/", flush=True)
     server.serve_forever()

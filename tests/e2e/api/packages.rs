@@ -9,6 +9,7 @@ use bazaar_harness::{
     process::{Process, program},
     project, wait_until,
 };
+use bazaar_server::security::auth::tokens::hash;
 
 use crate::browser::Browser;
 
@@ -29,28 +30,14 @@ fn numbers(output: &str, word: &str) -> Vec<u64> {
     output.lines().filter_map(|line| line.strip_prefix(word)?.trim().parse().ok()).collect()
 }
 
-/// Runs the checkout of a README for a cart whose attempts fail in each way, until it is bought once.
-async fn check_readme(cluster: &Cluster, checkout: impl AsyncFn() -> Result<String>) -> Result<()> {
-    let bazaar = async |words: &str| cluster.run_bazaar("step", &words.split(' ').collect::<Vec<_>>()).await;
-    let expect = async |texts: &[&str], orders| {
-        let printed = checkout().await?;
-        let is_right = texts.iter().all(|text| printed.contains(text)) && cluster.all_orders().await?.len() == orders;
-        ensure!(is_right, "expected {texts:?} and {orders} orders:\n{printed}");
-        Ok(())
-    };
-    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/1/reserve").await?;
-    bazaar("basket change 1 --hold-seconds 1").await?;
-    wait_until("the hold expires", || async { cluster.stock("S1").await.ok().filter(|stock| stock["held"] == 0) })
-        .await?;
-    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/2/reserve").await?;
-    bazaar("stocks set S1 --on-hand 1").await?;
-    expect(&["payment for cart-17/1", "charge 31.98 once for cart-17/2", "payment for cart-17/2", "not sold"], 0)
-        .await?;
-    expect(&["not sold"], 0).await?;
-    bazaar("stocks set S1 --on-hand 10").await?;
-    expect(&["charge 31.98 once for cart-17/4", "orders:"], 1).await?;
-    ensure!(!checkout().await?.contains("charge"), "a cart that is paid is charged again");
-    expect(&["orders:"], 1).await
+/// Adds the tokens with which the programs called `purchases` attack the checkout of a README.
+fn add_shop_tokens(cluster: &Cluster) -> Result<()> {
+    let entries = [("shop", "web"), ("shop", "worker"), ("other", "stranger")].map(|(name, token)| {
+        format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", hash(token))
+    });
+    let file = cluster.folder().join("tokens.toml");
+    fs::write(&file, [fs::read_to_string(&file)?, entries.concat()].concat())?;
+    Ok(())
 }
 
 /// `install` prepares the folder, `run` starts a program there without its extension, and `checkout` is the file for the
@@ -58,6 +45,7 @@ async fn check_readme(cluster: &Cluster, checkout: impl AsyncFn() -> Result<Stri
 async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
     let mut cluster = Cluster::prepare("")?.with_frontends(2);
     cluster.enable_tls_and_tokens()?;
+    add_shop_tokens(&cluster)?;
     cluster.launch_all().await?;
     let urls = [1, 2].map(|number| cluster.url_of(Name::Frontend(number)));
     let plain = Cluster::start().await?;
@@ -65,11 +53,11 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
     let readme = fs::read_to_string(project().join("client").join(language).join("README.md"))?;
     let code = readme.split(&format!("```{language}\n")).nth(1).and_then(|rest| rest.split("```").next());
     let code = code.context("the README has no code")?;
-    let code =
-        code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1").replace("cart-18", "cart-17");
+    let code = code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1");
     fs::write(cluster.folder().join(checkout), code)?;
     wait_installed(shell(&cluster, "install", install)?).await?;
-    check_readme(&plain, async || wait_success(shell(&cluster, "checkout", &run("checkout"))?).await).await?;
+    let printed = wait_success(shell(&cluster, "checkout", &run("checkout"))?).await?;
+    ensure!(plain.all_orders().await?.len() == 1, "the checkout of the README has not bought once:\n{printed}");
     drop(plain);
 
     let mut client = shell(&cluster, "scenario", &format!("{} {}", run("scenario"), urls.join(" ")))?;
@@ -95,6 +83,7 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
         orders.iter().filter(|order| order["name"] == "S2").filter_map(|order| order["number"].as_u64()).collect();
     ensure!(numbers(&client.output(), "traded") == expected, "a trade happened twice or got a wrong response");
     ensure!(numbers(&client.output(), "followed") == expected, "the feed repeated or skipped an order");
+    wait_success(shell(&cluster, "purchases", &format!("{} {}", run("purchases"), cluster.url()))?).await?;
     Ok(())
 }
 
@@ -102,7 +91,7 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
     let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy
-        venv/bin/mypy --strict checkout.py; cp "$project/client/python/tests/scenario.py" ."#;
+        venv/bin/mypy --strict checkout.py; cp "$project"/client/python/tests/*.py ."#;
     use_package("python", "checkout.py", install, |name| format!("exec venv/bin/python {name}.py")).await
 }
 
@@ -112,8 +101,9 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
     // From a copy, because npm builds in the folder of the package.
     let install = r#"mkdir package; tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
         echo '{"type": "module"}' >package.json; npm install --no-audit ./package; cp package/tests/scenario.ts .
+        sed '/^.. One purchase/,$d; s/^const bazaar/let bazaar/' checkout.ts | cat - package/tests/purchases.ts >purchases.ts
         package/node_modules/.bin/tsc --strict --module nodenext --target es2022 \
-          --typeRoots package/node_modules/@types checkout.ts scenario.ts"#;
+          --typeRoots package/node_modules/@types checkout.ts purchases.ts scenario.ts"#;
     let run = |name: &str| format!("exec node {name}.js");
     use_package("typescript", "checkout.ts", install, run).await
 }
@@ -143,8 +133,9 @@ async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed(
     let types = r#"venv/bin/pip install --quiet mypy; venv/bin/mypy --strict "$project"/examples/tickets/*.py"#;
     wait_installed(shell(&cluster, "types", types)?).await?;
     let start = r#"PYTHONPATH=$project/examples/tickets exec venv/bin/python "$project/tests/e2e/api/tickets.py""#;
-    let mut buyers = shell(&cluster, "buyers", &format!("{start} {}", cluster.url()))?;
-    // The script prints a dot for every fifth kill of the shop.
+    let mut buyers =
+        shell(&cluster, "buyers", &format!("{start} {} {}", cluster.url(), cluster.url_of(Name::Catalog)))?;
+    // The script prints a dot for every twentieth kill of the shop or its worker.
     let mut leaders_killed = 0;
     while buyers.try_wait()?.is_none() {
         if buyers.output().lines().filter(|line| *line == ".").count() > leaders_killed {
@@ -174,11 +165,11 @@ async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_anoth
     };
     page.go(&url).await?;
     press("reserve", "reserved for").await?;
-    press("pay", "$49.00 paid").await?;
+    press("pay", "$51.50 paid").await?;
 
     page.go(&format!("data:text/html,<a href='{url}'>back</a>")).await?;
     page.click("a").await?;
-    page.wait_for_text("#purchases", "$49.00 paid").await?;
+    page.wait_for_text("#purchases", "$51.50 paid").await?;
     press("reserve", "reserved for").await?;
     if let Some(folder) = std::env::var_os("BAZAAR_SCREENSHOTS") {
         page.screenshot(780, &std::path::Path::new(&folder).join("tickets.png")).await?;

@@ -1,61 +1,77 @@
-"""Kills the example shop at every line of each kind of purchase, and then checks that its money equals the tickets.
+"""Kills the example shop and its worker at every line of each kind of purchase. Then checks that its money equals the
+tickets and their shipping, and that every customer has paid the amount that the page showed.
 
-packages.rs runs this with the URL of a frontend, and kills leaders meanwhile.
+packages.rs runs this with the URL of a frontend and that of the catalog, and kills leaders meanwhile.
 """
 
+import itertools
 import os
+import re
+import secrets
 import signal
-import sqlite3
 import subprocess
 import sys
 import time
 import traceback
-import uuid
 from collections import Counter
-from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 
 import shop
-from checkout import Checkout
-from payments import Payments
+from checkout import SHIPPING, Checkout
+from payments import Payments, run_sql
 from stock_bazaar import Bazaar
 
-# More than any request executes.
-LINES = 130
+# More than any step executes.
+LINES_MAX = 200
 EXAMPLE = os.path.dirname(shop.__file__)
-bazaar = Bazaar(sys.argv[1], retry_seconds=120)
-checkout = Checkout(bazaar, Payments(Path("payments.sqlite")), Path("shop.sqlite"), 3600)
+bazaar, catalog = Bazaar(sys.argv[1], retry_seconds=120), Bazaar(sys.argv[2], retry_seconds=120)
+payments = Payments(Path("payments.sqlite"))
+checkout = Checkout(bazaar, payments, Path("shop.sqlite"), 3600)
 app = shop.create_app(checkout)
+shown = {}
 
 
 class Buyer:
     def __init__(self):
-        self.browser, self.id = app.test_client(), uuid.uuid4()
-        self.browser.set_cookie("visitor", str(self.id))
+        self.browser, self.attempt = app.test_client(), secrets.token_hex(12)
+        self.browser.set_cookie("visitor", self.attempt)
+        self.account = shop.account_of(self.attempt)
 
     def click(self, action, card="good"):
-        response = self.browser.post(f"/purchases/{self.id}/{action}", data={"quantity": 2, "card": card})
+        response = self.browser.post(f"/purchases/{self.attempt}/{action}", data={"quantity": 2, "card": card})
         assert response.status_code == 303, response
 
+    def read(self, pattern):
+        return wait_until(lambda: re.search(pattern, self.browser.get("/").text))
+
     def purchase(self):
-        return next(iter(checkout.purchases(shop.account_of(str(self.id)))), None)
+        return checkout.purchases(self.account)[0]
 
 
-def in_new_shop(buyer, click, last_line=None):
-    """Handles a click in another process, which is killed before this line of the example. Returns its pid."""
+def wait_until(condition):
+    deadline = time.monotonic() + 300
+    while not (result := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    return result
+
+
+def in_new_process(step, buyer, last_line=None):
+    """Takes a step in another process, which is killed before this line of the example. Returns its pid."""
     if pid := os.fork():
         return pid
-    lines = iter(range(10**6))
+    lines = itertools.count()
 
     def trace(frame, event, _):
         if event == "line" and next(lines) == last_line:
             os.kill(os.getpid(), signal.SIGKILL)
-        return trace if frame.f_code.co_filename.startswith(EXAMPLE) else None
+        # A statement of SQL is atomic, so the lines before and after it are enough.
+        return trace if frame.f_code.co_filename.startswith(EXAMPLE) and frame.f_code is not run_sql.__code__ else None
 
     try:
         sys.settrace(trace)
-        buyer.click(*click)
+        step(buyer)
         os._exit(0)
     finally:
         traceback.print_exc()
@@ -68,78 +84,130 @@ def was_killed(pid):
     return code != 0
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + 300
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+def click(*what):
+    return lambda buyer: buyer.click(*what)
 
 
-def rows(file, sql):
-    with closing(sqlite3.connect(file, timeout=30)) as database:
-        return database.execute(sql).fetchall()
+def reserve(buyer):
+    """Reserves, and reads the amount on the page."""
+    buyer.click("reserve")
+    shown[buyer.purchase().payment.id] = Decimal(buyer.read(r"Pay \$([0-9.]+)")[1])
 
 
-FIVE = {"lines": [{"name": "Ticket", "type": "buy", "quantity": 5}]}
-# The earlier clicks, a change of the hold behind the shop's back, the click that is interrupted, and its result.
+def pay_and_leave(card):
+    return lambda buyer: payments.pay(buyer.purchase().payment.id, card)
+
+
+def change_hold(buyer):
+    lines = [{"name": "Ticket", "type": "buy", "quantity": 5}]
+    bazaar.change_basket(buyer.purchase().basket["id"], {"lines": lines})
+
+
+def shorten_hold(buyer):
+    bazaar.change_basket(buyer.purchase().basket["id"], {"hold_seconds": 1})
+
+
+def await_expiry(buyer):
+    wait_until(lambda: buyer.purchase().basket["state"] == "expired")
+
+
+def box_office(quantity):
+    return lambda buyer: bazaar.return_order(buyer.purchase().basket["orders"][0], {"quantity": quantity})
+
+
+def ask_and_crash(buyer):
+    run_sql(checkout.file, "UPDATE purchases SET refund = 'asked' WHERE attempt = ?", buyer.attempt)
+
+
+def work(_):
+    checkout.work()
+
+
+def is_idle():
+    notices = run_sql(payments.file, "SELECT id FROM payments WHERE notice_due NOT NULL")
+    return not notices and not run_sql(checkout.file, "SELECT attempt FROM purchases WHERE refund = 'asked'")
+
+
+# A hold takes a second to expire, so these buyers wait together.
+late = [Buyer() for _ in range(70)]
+for buyer in late:
+    reserve(buyer)
+    shorten_hold(buyer)
+
+# The buyers, what happens first, the step that is interrupted, and its result.
+new = iter(Buyer, None)
 STORIES = [
-    ([], None, ["reserve"], "held"),
-    (["reserve"], None, ["pay"], "sold"),
-    (["reserve"], None, ["pay", "declined"], "ended"),
-    (["reserve"], {"hold_seconds": 1}, ["pay"], "ended"),
-    (["reserve"], FIVE, ["pay"], "ended"),
-    (["reserve", "pay"], None, ["refund"], "ended"),
+    (new, [], click("reserve"), "held"),
+    (new, [reserve], click("pay"), "sold"),
+    (new, [reserve, click("pay")], click("refund"), "ended"),
+    (new, [reserve, pay_and_leave("good")], work, "sold"),
+    (new, [reserve, pay_and_leave("declined")], work, "ended"),
+    (new, [reserve, change_hold, pay_and_leave("good")], work, "ended"),
+    (late, [await_expiry, pay_and_leave("good")], work, "ended"),
+    (new, [reserve, click("pay"), box_office(1), ask_and_crash], work, "ended"),
 ]
-kills, expected = 0, []
-for earlier, change, click, state in STORIES:
-    buyers = [Buyer() for _ in range(LINES)]
-    for buyer in buyers:
-        for action in earlier:
-            buyer.click(action)
-        if change:
-            bazaar.change_basket(buyer.purchase().basket, change)
-    if change and "hold_seconds" in change:
-        wait_until(lambda: bazaar.get_basket(buyers[-1].purchase().basket)["state"] == "expired")
-    for line, buyer in enumerate(buyers):
-        if not was_killed(in_new_shop(buyer, click, line)):
+kills, interrupted = Counter(), 0
+for buyers, earlier, step, state in STORIES:
+    for line, buyer in zip(range(LINES_MAX), buyers):
+        for prepare in earlier:
+            prepare(buyer)
+        if not was_killed(in_new_process(step, buyer, line)):
             break
-        kills += 1
-        if kills % 5 == 0:
+        kills["worker" if step is work else "shop"] += 1
+        if kills.total() % 20 == 0:
             print(".", flush=True)
-        # Every other buyer never comes back. The others click twice at once, and then a third time.
+        interrupted += not is_idle()
+        # The price changes while the shop is down.
+        catalog.change_stock({"action": "set", "name": "Ticket", "price": 50 + kills.total()})
+        # Every other step is repeated twice at once. The other buyers never come back, and depend on the worker.
         if line % 2:
-            assert not any([was_killed(pid) for pid in [in_new_shop(buyer, click) for _ in range(2)]])
-            buyer.click(*click)
-            expected.append((buyer, state))
+            assert not any([was_killed(pid) for pid in [in_new_process(step, buyer) for _ in range(2)]])
+        wait_until(lambda: checkout.work() or is_idle())
+        assert not (line % 2 or step is work) or buyer.purchase().state == state, (line, buyer.purchase())
     else:
-        raise AssertionError(f"{click} has more lines than were tried")
-
-unfinished = "SELECT key FROM purchases WHERE state NOT IN ('held', 'sold', 'ended')"
-interrupted = len(rows("shop.sqlite", unfinished))
+        raise AssertionError("a step has more lines than were tried")
 assert interrupted > 0
-with subprocess.Popen([sys.executable, shop.__file__, "--port", "0", "--data", ".", "--url", sys.argv[1]]) as server:
-    try:
-        wait_until(lambda: not rows("shop.sqlite", unfinished))
-    finally:
-        server.kill()
-assert all(buyer.purchase().state == state for buyer, state in expected)
 
-kept, owned, shown = Counter(), Counter(), Counter()
-charges = rows("payments.sqlite", "SELECT key, amount FROM charges WHERE amount NOT NULL")
-refunds = rows("payments.sqlite", "SELECT key, '-' || amount FROM refunds")
-for key, amount in charges + refunds:
-    kept[key.split("/")[0]] += Decimal(amount)
+# The box office has taken all tickets back. And the worker runs as a program of its own.
+returned, absent = Buyer(), Buyer()
+for step in [reserve, click("pay"), box_office(2), click("refund"), click("refund")]:
+    step(returned)
+returned.read("returned the tickets")
+reserve(absent)
+pay_and_leave("good")(absent)
+command = [sys.executable, shop.__file__, "--only", "worker", "--data", ".", "--url", sys.argv[1]]
+with subprocess.Popen(command) as worker:
+    try:
+        wait_until(is_idle)
+    finally:
+        worker.kill()
+assert absent.purchase().state == "sold"
+
+kept, owned = Counter(), Counter()
+charges = {id: Decimal(amount) for id, amount in run_sql(payments.file, "SELECT id, amount FROM charges")}
+refunds = {id: Decimal(amount) for id, amount in run_sql(payments.file, "SELECT id, amount FROM refunds")}
+assert all(amount == shown[id] for id, amount in charges.items())
+for account, id in run_sql(checkout.file, "SELECT account, payment FROM purchases"):
+    kept[account] += charges.get(id, 0) - refunds.get(id, 0)
 for order in bazaar.list_orders(name="Ticket"):
     owned[order["account"]] += order["price"] * order["quantity"] * (1 if order["type"] == "buy" else -1)
-for account, total in rows("shop.sqlite", "SELECT account, total FROM purchases WHERE state = 'sold'"):
-    shown[account] += Decimal(total)
-assert kept == owned == shown, (kept - owned, owned - kept)
+shipping = Counter({account: SHIPPING for account in +owned})
+assert kept == owned + shipping and kept.total() == sum(charges.values()) - sum(refunds.values())
+
+# A customer who has passed a ticket on gets a message and no refund, and the shop stops trying.
+catalog.change_stock({"action": "set", "name": "Ticket", "sellers": "owners"})
+bazaar.create_order({"name": "Ticket", "type": "sell", "quantity": 1, "account": absent.account})
+absent.click("refund")
+absent.read("cannot take these tickets back")
+assert is_idle() and not absent.purchase().payment.refunded
 
 # A hold that somebody else has changed and confirmed is not refunded.
 buyer = Buyer()
-buyer.click("reserve")
-bazaar.confirm_basket(bazaar.change_basket(buyer.purchase().basket, FIVE)["id"])
+reserve(buyer)
+change_hold(buyer)
+bazaar.confirm_basket(buyer.purchase().basket["id"])
 buyer.click("pay")
-assert len(rows("payments.sqlite", "SELECT key FROM refunds")) == len(refunds)
-print(f"{kills} kills, {interrupted} resumed, {len(charges)} charges, {len(refunds)} refunds")
-print(f"kept {kept.total()}, tickets worth {owned.total()}")
+buyer.click("refund")
+assert buyer.purchase().state == "paying"
+print(f"kills: {dict(kills)}; {interrupted} left work undone; {len(charges)} charges, {len(refunds)} refunds")
+print(f"kept {kept.total()}, tickets worth {owned.total()}, shipping {shipping.total()}")
