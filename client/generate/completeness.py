@@ -1,4 +1,4 @@
-"""Reads the OpenAPI description, and fails unless the package for Python has each operation and each parameter.
+"""Reads the OpenAPI description, and fails unless both clients for Python have each operation and each parameter.
 
 Prints a TypeScript program that checks the same for the other package.
 """
@@ -8,7 +8,7 @@ import json
 import re
 import sys
 
-from stock_bazaar import Bazaar
+from stock_bazaar import AsyncBazaar, Bazaar
 
 RENAMED = {
     "get_account": "list_positions",
@@ -37,6 +37,8 @@ for path in json.load(sys.stdin)["paths"].values():
     for operation in path.values():
         method = RENAMED.get(operation["operationId"], operation["operationId"])
         signature = inspect.signature(getattr(Bazaar, method)).parameters
+        asynchronous = inspect.signature(getattr(AsyncBazaar, method)).parameters
+        assert list(asynchronous) == list(signature), f"{method} differs between the two clients"
         parameters = operation.get("parameters", [])
         options = {RENAMED.get(it["name"], it["name"]) for it in parameters if it["in"] != "path"}
         missing = (options | {"timeout"}) - set(signature)

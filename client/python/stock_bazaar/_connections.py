@@ -2,31 +2,39 @@
 
 import ipaddress
 import os
+import socket
 import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import Any
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
 
 import httpx
 
 IDLE_CONNECTIONS_MAX = 64
 
+Client = TypeVar("Client", httpx.Client, httpx.AsyncClient)
 
-class Frontend:
-    """Lends each request a connection of its own, so threads share nothing, and open streams block no call."""
 
-    def __init__(self, url: str, authority: str | None):
+class Frontend(Generic[Client]):
+    """Lends each request a connection of its own, so calls never wait for each other, or for open streams.
+
+    A connection is a client of httpx. Making one is cheap, because the certificates are loaded only once, here.
+    """
+
+    def __init__(self, url: str, authority: str | None, kind: type[Client]):
         self.url = _checked(url)
         self.has_responded = False
         self._authority = authority
+        self._kind: type[Client] = kind
         self._tls = ssl.create_default_context(cafile=authority)
         self._proxy = _proxy_for(httpx.URL(self.url))
-        # By process id. If a forked process used its parent's connections, each could read the other's responses.
-        # There is no lock, because a fork would copy it while another thread holds it.
-        self._idle: dict[int, list[httpx.Client]] = {}
+        # By process and event loop. If a forked process used its parent's connections, each could read the other's
+        # responses. There is no lock, because a fork would copy it while another thread holds it.
+        self._idle: dict[object, list[Client]] = {}
+        # The sockets of open streams, each with the id of the process that reads it.
+        self._streams: dict[socket.socket, int] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Frontend, (self.url, self._authority)
+        return Frontend, (self.url, self._authority, self._kind)
 
     def is_exposed(self) -> bool:
         """Whether requests could be read on the network: they have no TLS, and leave this machine."""
@@ -35,29 +43,33 @@ class Frontend:
             return url.scheme == "http" and not ipaddress.ip_address(url.host).is_loopback
         return url.scheme == "http" and url.host != "localhost"
 
-    @contextmanager
-    def connection(self) -> Iterator[httpx.Client]:
-        idle = self._idle.get(os.getpid())
+    def new_connection(self) -> Client:
+        return self._kind(verify=self._tls, proxy=self._proxy, trust_env=False)
+
+    def idle_connections(self, loop: object = None) -> list[Client]:
+        """Those that this process can use in this event loop. The caller takes them out and puts them back."""
+        owner = os.getpid(), loop
+        idle = self._idle.get(owner)
         if idle is None:
             idle = []
-            self._idle = {os.getpid(): idle}
-        try:
-            client = idle.pop()
-        except IndexError:
-            client = httpx.Client(verify=self._tls, proxy=self._proxy, trust_env=False)
-        try:
-            yield client
-        except BaseException:
-            client.close()
-            raise
-        if len(idle) < IDLE_CONNECTIONS_MAX:
-            idle.append(client)
-        else:
-            client.close()
+            self._idle = {owner: idle}
+        return idle
 
-    def close(self) -> None:
-        for client in self._idle.pop(os.getpid(), []):
-            client.close()
+    def add_stream(self, connection: socket.socket) -> None:
+        self._streams[connection] = os.getpid()
+
+    def end_stream(self, connection: socket.socket) -> None:
+        """Wakes whoever waits for data on this socket, in any thread. Closing a socket would not do that."""
+        # Of two threads that end a stream at once, only one finds it here.
+        if process := self._streams.pop(connection, None):
+            with connection, suppress(OSError):
+                # A shutdown in a forked process would also end the stream of its parent.
+                if process == os.getpid():
+                    connection.shutdown(socket.SHUT_RDWR)
+
+    def end_streams(self) -> None:
+        for connection in self._streams.copy():
+            self.end_stream(connection)
 
 
 def _checked(url: str) -> str:
@@ -70,7 +82,7 @@ def _checked(url: str) -> str:
     raise ValueError("expected the URL of a frontend, such as http://127.0.0.1:8080, without a user name or a query")
 
 
-def _proxy_for(url: httpx.URL) -> str | None:
+def _proxy_for(url: httpx.URL) -> httpx.Proxy | None:
     """Only requests with TLS use a proxy, and never those for this machine."""
     proxy = os.environ.get("HTTPS_PROXY") or os.environ.get("https_proxy")
     direct = os.environ.get("NO_PROXY") or os.environ.get("no_proxy") or ""
@@ -78,7 +90,9 @@ def _proxy_for(url: httpx.URL) -> str | None:
     if not proxy or url.scheme != "https" or any(_matches(url.host, pattern) for pattern in patterns):
         return None
     with suppress(httpx.InvalidURL):
-        return str(httpx.URL(proxy if "://" in proxy else f"http://{proxy}"))
+        address = httpx.URL(proxy if "://" in proxy else f"http://{proxy}")
+        # Without a context, each connection to a proxy with TLS would load all certificates again.
+        return httpx.Proxy(address, ssl_context=httpx.create_ssl_context() if address.scheme == "https" else None)
     raise ValueError("HTTPS_PROXY is not a URL; special characters in its password must be percent-encoded")
 
 

@@ -1,44 +1,31 @@
-"""One method for each operation of the HTTP API."""
+# Generated from async_client.py by scripts/build/client-types. Do not edit.
 
-import json
 import os
 import uuid
 from collections.abc import Generator, Iterator, Mapping
-from decimal import Decimal
-from enum import Enum
 from typing import Any, Literal, Self, cast, overload
-from urllib.parse import quote
 
 from . import types
-from ._connections import Frontend
-from ._transport import Request, Transport
+from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, encode, path_segment
+from ._calls import Request
+from ._transport import Transport
 from .response import with_info
 
 
-class Default(Enum):
-    """Defaults that are not None. So a variable that is None by mistake is an error, and does not buy a second time, or
-    list the orders of all customers."""
-
-    NEW_KEY = "a new key"
-    ANY_ACCOUNT = "any account"
-    ANY_VERSION = "any version"
-
-
-NEW_KEY: Any = Default.NEW_KEY
-ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
-ANY_VERSION: Any = Default.ANY_VERSION
-
-
 class Bazaar:
-    """A client of the frontends at `urls`. Threads, forked processes and process pools can share it.
+    """A client of the frontends at `urls`. Make one and share it, because making it loads certificates.
+
+    `Bazaar` blocks. Threads, forked processes and process pools can share it. `AsyncBazaar` has the same methods for
+    asyncio, and tasks can share it.
 
     `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
     The token goes to other machines only with TLS, unless you set `token_over_http`.
 
     These arguments mean the same in all methods:
 
-    - `key`: a change happens at most once for it. Without one, each call gets its own. Pass a key that you have saved
-      if your program may repeat the call, for example after a crash.
+    - `key`: a change happens at most once for it. Pass a key that you have saved if your program may repeat the call,
+      for example after a crash. `AsyncBazaar` requires it, because a cancelled task cannot return a key. `Bazaar` makes
+      one for each call that has none. If `KeyboardInterrupt` ends that call, its `__cause__` has the `key`.
     - `timeout`: the seconds for all attempts together, in place of `retry_seconds`. A list has them for each page.
       If a response stalls halfway, the call can take up to twice as long.
     - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
@@ -53,16 +40,7 @@ class Bazaar:
         retry_seconds: float = 30,
         token_over_http: bool = False,
     ):
-        if not urls:
-            raise ValueError("expected the URLs of frontends, such as http://127.0.0.1:8080")
-        if authority is not None and not os.path.isfile(authority):
-            raise ValueError("authority: expected the path of an existing file, such as certs/authority.pem")
-        path = None if authority is None else os.path.abspath(authority)
-        frontends = [Frontend(url, path) for url in urls]
-        for frontend in frontends:
-            if token is not None and token_over_http is not True and frontend.is_exposed():
-                raise ValueError(f"{frontend.url} would get the token unencrypted; use https, or token_over_http=True")
-        self._transport = Transport(frontends, token, retry_seconds)
+        self._transport = Transport(urls, token, authority, retry_seconds, token_over_http)
 
     def __enter__(self) -> Self:
         return self
@@ -71,9 +49,11 @@ class Bazaar:
         self.close()
 
     def close(self) -> None:
-        """Closes the idle connections."""
-        for frontend in self._transport.frontends:
-            frontend.close()
+        """Ends the iteration of all streams, also in other threads or tasks. Later calls raise `BazaarError`.
+
+        A call in flight still gets the response that it is waiting for, but does not retry. This does not wait for it.
+        """
+        self._transport.close()
 
     # Stocks
 
@@ -102,7 +82,7 @@ class Bazaar:
     ) -> types.Stock | None:
         """Returns None only if the stock still has the ETag in `if_none_match`."""
         headers = {"If-None-Match": if_none_match}
-        request = Request(f"/stocks/{_segment(name)}", {"consistency": consistency}, headers, timeout)
+        request = Request(f"/stocks/{path_segment(name)}", {"consistency": consistency}, headers, timeout)
         return cast(types.Stock | None, self._data(request))
 
     def list_stocks(
@@ -152,18 +132,22 @@ class Bazaar:
         self, body: types.TradeBatchBody, *, cluster_id: str | None = None, timeout: float | None = None
     ) -> list[types.BatchResult]:
         """Each trade has its own key and its own result. That of a failed one has the field `error`."""
-        keys = [_checked_key(order.get("key")) for order in body["orders"]]
+        keys = [checked_key(order.get("key")) for order in body["orders"]]
         if not keys:
             return []
         headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
-        return list(self._data(Request("/orders/batch", {}, headers, timeout, keys[0], _encode(body))))
+        return list(self._data(Request("/orders/batch", {}, headers, timeout, keys[0], encode(body))))
 
-    def get_order(self, number: int, *, cluster_id: str | None = None, timeout: float | None = None) -> types.Order:
-        return cast(types.Order, self._data(Request(f"/orders/{number:d}", {}, {"X-Cluster-Id": cluster_id}, timeout)))
+    def get_order(
+        self, number: int, *, cluster_id: str | None = None, timeout: float | None = None
+    ) -> types.Order:
+        return cast(
+            types.Order, self._data(Request(f"/orders/{number:d}", {}, {"X-Cluster-Id": cluster_id}, timeout))
+        )
 
     def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
-        """What has become of any change. After the error `key_not_found`, a request that is under way can still happen."""
-        return cast(types.KeyResult, self._data(Request(f"/orders/by-key/{_segment(key)}", timeout=timeout)))
+        """What has become of any change. After the error `key_not_found`, a request in flight can still happen."""
+        return cast(types.KeyResult, self._data(Request(f"/orders/by-key/{path_segment(key)}", timeout=timeout)))
 
     def list_orders(
         self,
@@ -177,7 +161,7 @@ class Bazaar:
         page_size: int = 100,
         timeout: float | None = None,
     ) -> Iterator[types.Order]:
-        query = {"name": name, "account": _account(account), "after": after, "before": before, "order": order}
+        query = {"name": name, "account": account_filter(account), "after": after, "before": before, "order": order}
         return self._items("/orders", cluster_id, timeout, **query, limit=page_size)
 
     def return_order(
@@ -224,7 +208,7 @@ class Bazaar:
     ) -> Iterator[types.Basket]:
         """The open holds. `made_by` is the name of a token, and needs the scope `admin`."""
         return self._items(
-            "/baskets", None, timeout, account=_account(account), token=made_by, after=after, limit=page_size
+            "/baskets", None, timeout, account=account_filter(account), token=made_by, after=after, limit=page_size
         )
 
     def confirm_basket(
@@ -251,7 +235,7 @@ class Bazaar:
     def list_positions(
         self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None
     ) -> Iterator[types.Position]:
-        return self._items(f"/accounts/{_segment(account)}", None, timeout, after=after, limit=page_size)
+        return self._items(f"/accounts/{path_segment(account)}", None, timeout, after=after, limit=page_size)
 
     # Events
 
@@ -267,7 +251,7 @@ class Bazaar:
         timeout: float | None = None,
     ) -> Iterator[types.Event]:
         """`since` is a time, such as "2026-03-01T09:30:00Z"."""
-        query = {"name": name, "account": _account(account), "after": after, "since": since}
+        query = {"name": name, "account": account_filter(account), "after": after, "since": since}
         return self._items("/events", cluster_id, timeout, **query, limit=page_size)
 
     def stream_events(
@@ -282,6 +266,7 @@ class Bazaar:
 
         "0" is the beginning, and "now" is the moment at which you start to iterate. Once the stream has connected, it
         waits through any outage. It raises `BazaarError` after `timeout`, and `FeedReset` if the cluster was restored.
+        It ends when the client is closed.
         """
         return self._stream("/events/stream", after, account, cluster_id, timeout)
 
@@ -304,7 +289,7 @@ class Bazaar:
 
     def get_description(self, *, timeout: float | None = None) -> dict[str, Any]:
         """The OpenAPI description."""
-        return dict(self._transport.send(Request("/openapi.json", timeout=timeout))[0])
+        return dict((self._transport.send(Request("/openapi.json", timeout=timeout)))[0])
 
     def _data(self, request: Request) -> Any:
         body, info = self._transport.send(request)
@@ -321,21 +306,24 @@ class Bazaar:
     ) -> Any:
         if not isinstance(body, Mapping):
             raise TypeError(f"expected a dictionary as the body, got {body!r}")
-        key = str(uuid.uuid4()) if key is NEW_KEY else _checked_key(key)
+        key = str(uuid.uuid4()) if key is NEW_KEY else checked_key(key)
         headers = {
             "Content-Type": "application/json",
             "Idempotency-Key": key,
             "X-Cluster-Id": cluster_id,
             "If-Match": if_match,
         }
-        return self._data(Request(path, {}, headers, timeout, key, _encode(body)))
+        return self._data(Request(path, {}, headers, timeout, key, encode(body)))
 
-    def _items(self, path: str, cluster_id: str | None, timeout: float | None, /, **query: object) -> Iterator[Any]:
+    def _items(
+        self, path: str, cluster_id: str | None, timeout: float | None, /, **query: object
+    ) -> Iterator[Any]:
         cursor = "before" if query.get("order") == "desc" else "after"
         while True:
             page, info = self._transport.send(Request(path, query, {"X-Cluster-Id": cluster_id}, timeout))
             items = page["data"]
-            yield from with_info(items if isinstance(items, list) else items["positions"], info)
+            for item in with_info(items if isinstance(items, list) else items["positions"], info):
+                yield item
             # After a restore, the next page must fail, and not continue in another history.
             query[cursor], cluster_id = page.get(f"next_{cursor}"), info.cluster_id
             if query[cursor] is None:
@@ -346,39 +334,9 @@ class Bazaar:
     ) -> Generator[tuple[str, Any], None, None]:
         if not isinstance(after, (str, int)):
             raise TypeError(f'after: expected a cursor, "0" or "now", got {after!r}')
-        query = {"after": None if after == "now" else after, "account": _account(account)}
-        return self._transport.stream(
+        query = {"after": None if after == "now" else after, "account": account_filter(account)}
+        # An error, because a loop that reopens its stream whenever it ends would otherwise spin.
+        self._transport.refuse_if_closed()
+        return self._transport.run(
             Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream")
         )
-
-
-def _encode(value: object) -> str:
-    """The module json cannot write a Decimal, and a float would round large totals."""
-    if isinstance(value, Decimal):
-        if not value.is_finite() or value != round(value, 2):
-            raise ValueError(f"expected an amount with at most two decimals, got {value!r}")
-        return f"{value:.2f}"
-    if isinstance(value, Mapping):
-        return "{" + ",".join(f"{json.dumps(name)}:{_encode(item)}" for name, item in value.items()) + "}"
-    if isinstance(value, (list, tuple)):
-        return "[" + ",".join(map(_encode, value)) + "]"
-    return json.dumps(value, allow_nan=False)
-
-
-def _checked_key(key: object) -> str:
-    if not (isinstance(key, str) and key.strip() and key.isascii() and key.strip().isprintable()):
-        raise ValueError(f"key: expected a string of printable ASCII characters, got {key!r}")
-    return key.strip()
-
-
-def _account(account: str) -> str | None:
-    if account is None:
-        raise TypeError("account: expected a string; leave it out for all accounts")
-    return None if account is ANY_ACCOUNT else account
-
-
-def _segment(name: str) -> str:
-    # HTTP clients remove these from a path, which then names something else.
-    if name in ("", ".", ".."):
-        raise ValueError(f"invalid name {name!r}")
-    return quote(name, safe="")

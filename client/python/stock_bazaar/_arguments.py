@@ -1,0 +1,54 @@
+"""Checks the arguments of a call, and converts them for its request."""
+
+import json
+from collections.abc import Mapping
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from urllib.parse import quote
+
+
+class Default(Enum):
+    """Defaults that are not None. So a variable that is None by mistake is an error, and does not buy a second time, or
+    list the orders of all customers."""
+
+    NEW_KEY = "a new key"
+    ANY_ACCOUNT = "any account"
+    ANY_VERSION = "any version"
+
+
+NEW_KEY: Any = Default.NEW_KEY
+ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
+ANY_VERSION: Any = Default.ANY_VERSION
+
+
+def encode(value: object) -> str:
+    """The module json cannot write a Decimal, and a float would round large totals."""
+    if isinstance(value, Decimal):
+        if not value.is_finite() or value != round(value, 2):
+            raise ValueError(f"expected an amount with at most two decimals, got {value!r}")
+        return f"{value:.2f}"
+    if isinstance(value, Mapping):
+        return "{" + ",".join(f"{json.dumps(name)}:{encode(item)}" for name, item in value.items()) + "}"
+    if isinstance(value, (list, tuple)):
+        return "[" + ",".join(map(encode, value)) + "]"
+    return json.dumps(value, allow_nan=False)
+
+
+def checked_key(key: object) -> str:
+    if not (isinstance(key, str) and key.strip() and key.isascii() and key.strip().isprintable()):
+        raise ValueError(f"key: expected a string of printable ASCII characters, got {key!r}")
+    return key.strip()
+
+
+def account_filter(account: str) -> str | None:
+    if account is None:
+        raise TypeError("account: expected a string; leave it out for all accounts")
+    return None if account is ANY_ACCOUNT else account
+
+
+def path_segment(name: str) -> str:
+    # HTTP clients remove these from a path, which then names something else.
+    if name in ("", ".", ".."):
+        raise ValueError(f"invalid name {name!r}")
+    return quote(name, safe="")

@@ -1,0 +1,342 @@
+"""One method for each operation of the HTTP API. `client.py` is generated from this file."""
+
+import os
+import uuid
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from typing import Any, Literal, Self, cast, overload
+
+from . import types
+from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, encode, path_segment
+from ._calls import Request
+from ._transport import AsyncTransport
+from .response import with_info
+
+
+class AsyncBazaar:
+    """A client of the frontends at `urls`. Make one and share it, because making it loads certificates.
+
+    `Bazaar` blocks. Threads, forked processes and process pools can share it. `AsyncBazaar` has the same methods for
+    asyncio, and tasks can share it.
+
+    `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
+    The token goes to other machines only with TLS, unless you set `token_over_http`.
+
+    These arguments mean the same in all methods:
+
+    - `key`: a change happens at most once for it. Pass a key that you have saved if your program may repeat the call,
+      for example after a crash. `AsyncBazaar` requires it, because a cancelled task cannot return a key. `Bazaar` makes
+      one for each call that has none. If `KeyboardInterrupt` ends that call, its `__cause__` has the `key`.
+    - `timeout`: the seconds for all attempts together, in place of `retry_seconds`. A list has them for each page.
+      If a response stalls halfway, the call can take up to twice as long.
+    - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
+    - `after`: a list begins after the item with this number, id or name, and goes on through all pages.
+    """
+
+    def __init__(
+        self,
+        *urls: str,
+        token: str | None = None,
+        authority: str | os.PathLike[str] | None = None,
+        retry_seconds: float = 30,
+        token_over_http: bool = False,
+    ):
+        self._transport = AsyncTransport(urls, token, authority, retry_seconds, token_over_http)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Ends the iteration of all streams, also in other threads or tasks. Later calls raise `BazaarError`.
+
+        A call in flight still gets the response that it is waiting for, but does not retry. This does not wait for it.
+        """
+        await self._transport.close()
+
+    # Stocks
+
+    @overload
+    async def get_stock(
+        self, name: str, *, consistency: Literal["stale"] | None = None, timeout: float | None = None
+    ) -> types.Stock: ...
+
+    @overload
+    async def get_stock(
+        self,
+        name: str,
+        *,
+        if_none_match: str | None,
+        consistency: Literal["stale"] | None = None,
+        timeout: float | None = None,
+    ) -> types.Stock | None: ...
+
+    async def get_stock(
+        self,
+        name: str,
+        *,
+        if_none_match: str | None = None,
+        consistency: Literal["stale"] | None = None,
+        timeout: float | None = None,
+    ) -> types.Stock | None:
+        """Returns None only if the stock still has the ETag in `if_none_match`."""
+        headers = {"If-None-Match": if_none_match}
+        request = Request(f"/stocks/{path_segment(name)}", {"consistency": consistency}, headers, timeout)
+        return cast(types.Stock | None, await self._data(request))
+
+    def list_stocks(
+        self,
+        *,
+        prefix: str | None = None,
+        after: str | None = None,
+        consistency: Literal["stale"] | None = None,
+        page_size: int = 1000,
+        timeout: float | None = None,
+    ) -> AsyncIterator[types.Stock]:
+        return self._items(
+            "/stocks", None, timeout, prefix=prefix, after=after, consistency=consistency, limit=page_size
+        )
+
+    async def change_stock(
+        self,
+        body: types.StockChangeBody,
+        *,
+        key: str,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> types.StockChange:
+        """Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`."""
+        if "key" in body and key is NEW_KEY:
+            key = cast(str, body["key"])
+        return cast(types.StockChange, await self._post("/admin/stocks", body, key, timeout, cluster_id))
+
+    # Orders
+
+    async def create_order(
+        self,
+        body: types.TradeBody,
+        *,
+        key: str,
+        if_match: str | None = ANY_VERSION,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> types.Order:
+        """With the ETag of a stock in `if_match`, trades only if the stock has not changed."""
+        if if_match is None:
+            raise TypeError("if_match: expected the ETag from get_stock; leave it out to trade at any version")
+        etag = None if if_match is ANY_VERSION else if_match
+        return cast(types.Order, await self._post("/orders", body, key, timeout, cluster_id, etag))
+
+    async def create_orders(
+        self, body: types.TradeBatchBody, *, cluster_id: str | None = None, timeout: float | None = None
+    ) -> list[types.BatchResult]:
+        """Each trade has its own key and its own result. That of a failed one has the field `error`."""
+        keys = [checked_key(order.get("key")) for order in body["orders"]]
+        if not keys:
+            return []
+        headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
+        return list(await self._data(Request("/orders/batch", {}, headers, timeout, keys[0], encode(body))))
+
+    async def get_order(
+        self, number: int, *, cluster_id: str | None = None, timeout: float | None = None
+    ) -> types.Order:
+        return cast(
+            types.Order, await self._data(Request(f"/orders/{number:d}", {}, {"X-Cluster-Id": cluster_id}, timeout))
+        )
+
+    async def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
+        """What has become of any change. After the error `key_not_found`, a request in flight can still happen."""
+        return cast(types.KeyResult, await self._data(Request(f"/orders/by-key/{path_segment(key)}", timeout=timeout)))
+
+    def list_orders(
+        self,
+        *,
+        name: str | None = None,
+        account: str = ANY_ACCOUNT,
+        after: int | None = None,
+        before: int | None = None,
+        order: Literal["asc", "desc"] = "asc",
+        cluster_id: str | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> AsyncIterator[types.Order]:
+        query = {"name": name, "account": account_filter(account), "after": after, "before": before, "order": order}
+        return self._items("/orders", cluster_id, timeout, **query, limit=page_size)
+
+    async def return_order(
+        self,
+        number: int,
+        body: types.ReturnBody = {},
+        *,
+        key: str,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> types.Order:
+        return cast(types.Order, await self._post(f"/orders/{number:d}/returns", body, key, timeout, cluster_id))
+
+    def stream_orders(
+        self,
+        after: str | int = "0",
+        *,
+        account: str = ANY_ACCOUNT,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> AsyncGenerator[tuple[str, types.Order], None]:
+        """Like `stream_events`. Orders have their own cursors."""
+        return self._stream("/orders/stream", after, account, cluster_id, timeout)
+
+    # Baskets and accounts
+
+    async def create_basket(
+        self, body: types.BasketBody, *, key: str, timeout: float | None = None
+    ) -> types.Basket:
+        """Trades all lines or none, or holds them. A repeated call returns the basket as it is now."""
+        return cast(types.Basket, await self._post("/baskets", body, key, timeout))
+
+    async def get_basket(self, id: int, *, timeout: float | None = None) -> types.Basket:
+        return cast(types.Basket, await self._data(Request(f"/baskets/{id:d}", timeout=timeout)))
+
+    def list_baskets(
+        self,
+        *,
+        account: str = ANY_ACCOUNT,
+        made_by: str | None = None,
+        after: int | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> AsyncIterator[types.Basket]:
+        """The open holds. `made_by` is the name of a token, and needs the scope `admin`."""
+        return self._items(
+            "/baskets", None, timeout, account=account_filter(account), token=made_by, after=after, limit=page_size
+        )
+
+    async def confirm_basket(
+        self, id: int, body: types.ConfirmBody = {}, *, key: str, timeout: float | None = None
+    ) -> types.Basket:
+        """Pass what was paid as `{"total": paid}`. Use another key than the one that made the basket."""
+        return cast(types.Basket, await self._post(f"/baskets/{id:d}/confirm", body, key, timeout))
+
+    async def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
+        """Safe to repeat without a key, because a hold ends only once."""
+        return cast(types.Basket, await self._post(f"/baskets/{id:d}/cancel", {}, key, timeout))
+
+    async def change_basket(
+        self, id: int, body: types.BasketChangeBody, *, key: str, timeout: float | None = None
+    ) -> types.Basket:
+        return cast(types.Basket, await self._post(f"/baskets/{id:d}/change", body, key, timeout))
+
+    async def return_basket(
+        self, id: int, body: types.BasketReturnBody = {}, *, key: str, timeout: float | None = None
+    ) -> types.BasketReturn:
+        """The `total` of the result is negative. A repeated call returns it again, so give the refund a key too."""
+        return cast(types.BasketReturn, await self._post(f"/baskets/{id:d}/returns", body, key, timeout))
+
+    def list_positions(
+        self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None
+    ) -> AsyncIterator[types.Position]:
+        return self._items(f"/accounts/{path_segment(account)}", None, timeout, after=after, limit=page_size)
+
+    # Events
+
+    def list_events(
+        self,
+        *,
+        name: str | None = None,
+        account: str = ANY_ACCOUNT,
+        after: int | None = None,
+        since: str | None = None,
+        cluster_id: str | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> AsyncIterator[types.Event]:
+        """`since` is a time, such as "2026-03-01T09:30:00Z"."""
+        query = {"name": name, "account": account_filter(account), "after": after, "since": since}
+        return self._items("/events", cluster_id, timeout, **query, limit=page_size)
+
+    def stream_events(
+        self,
+        after: str | int = "0",
+        *,
+        account: str = ANY_ACCOUNT,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> AsyncGenerator[tuple[str, types.Event], None]:
+        """Yields each event after a cursor once, with its own cursor. Save that to continue later.
+
+        "0" is the beginning, and "now" is the moment at which you start to iterate. Once the stream has connected, it
+        waits through any outage. It raises `BazaarError` after `timeout`, and `FeedReset` if the cluster was restored.
+        It ends when the client is closed.
+        """
+        return self._stream("/events/stream", after, account, cluster_id, timeout)
+
+    # The service
+
+    async def get_token(self, *, timeout: float | None = None) -> types.Token:
+        """What this client's token permits."""
+        return cast(types.Token, await self._data(Request("/token", timeout=timeout)))
+
+    async def get_leader(self, *, timeout: float | None = None) -> types.Leader:
+        return cast(types.Leader, await self._data(Request("/leader", timeout=timeout)))
+
+    async def get_readiness(self, *, replica: int | None = None, timeout: float | None = None) -> None:
+        """Returns as soon as a frontend takes trades, or reaches this replica."""
+        await self._transport.send(Request("/readyz", {"replica": replica}, timeout=timeout, accept="text/plain"))
+
+    async def get_liveness(self, *, timeout: float | None = None) -> None:
+        """Returns as soon as a frontend runs."""
+        await self._transport.send(Request("/livez", timeout=timeout, accept="text/plain"))
+
+    async def get_description(self, *, timeout: float | None = None) -> dict[str, Any]:
+        """The OpenAPI description."""
+        return dict((await self._transport.send(Request("/openapi.json", timeout=timeout)))[0])
+
+    async def _data(self, request: Request) -> Any:
+        body, info = await self._transport.send(request)
+        return None if body is None else with_info(body["data"], info)
+
+    async def _post(
+        self,
+        path: str,
+        body: object,
+        key: str,
+        timeout: float | None,
+        cluster_id: str | None = None,
+        if_match: str | None = None,
+    ) -> Any:
+        if not isinstance(body, Mapping):
+            raise TypeError(f"expected a dictionary as the body, got {body!r}")
+        key = str(uuid.uuid4()) if key is NEW_KEY else checked_key(key)
+        headers = {
+            "Content-Type": "application/json",
+            "Idempotency-Key": key,
+            "X-Cluster-Id": cluster_id,
+            "If-Match": if_match,
+        }
+        return await self._data(Request(path, {}, headers, timeout, key, encode(body)))
+
+    async def _items(
+        self, path: str, cluster_id: str | None, timeout: float | None, /, **query: object
+    ) -> AsyncIterator[Any]:
+        cursor = "before" if query.get("order") == "desc" else "after"
+        while True:
+            page, info = await self._transport.send(Request(path, query, {"X-Cluster-Id": cluster_id}, timeout))
+            items = page["data"]
+            for item in with_info(items if isinstance(items, list) else items["positions"], info):
+                yield item
+            # After a restore, the next page must fail, and not continue in another history.
+            query[cursor], cluster_id = page.get(f"next_{cursor}"), info.cluster_id
+            if query[cursor] is None:
+                return
+
+    def _stream(
+        self, path: str, after: str | int, account: str, cluster_id: str | None, timeout: float | None
+    ) -> AsyncGenerator[tuple[str, Any], None]:
+        if not isinstance(after, (str, int)):
+            raise TypeError(f'after: expected a cursor, "0" or "now", got {after!r}')
+        query = {"after": None if after == "now" else after, "account": account_filter(account)}
+        # An error, because a loop that reopens its stream whenever it ends would otherwise spin.
+        self._transport.refuse_if_closed()
+        return self._transport.run(
+            Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream")
+        )
