@@ -98,6 +98,8 @@ class Session(Generic[Client]):
         self.authorization = token and f"Bearer {token.strip()}"
         self.retry_seconds = retry_seconds
         self.is_closed = False
+        # httpx imports most of its code for its first client. During a call, that would stall the event loop.
+        self.preferred.new_connection()
 
     def refuse_if_closed(self) -> None:
         if self.is_closed:
