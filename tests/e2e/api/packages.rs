@@ -96,6 +96,16 @@ async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() 
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
+async fn the_python_clients_can_be_cancelled_and_closed_during_an_outage() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
+    wait_installed(shell(&cluster, "install", install)?).await?;
+    let run = r#"exec venv/bin/python "$project/client/python/tests/asynchronous.py""#;
+    wait_success(shell(&cluster, "asynchronous", &format!("{run} {}", cluster.url()))?).await.map(drop)
+}
+
+#[tokio::test]
 #[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
 async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
     // From a copy, because npm builds in the folder of the package.
