@@ -214,7 +214,7 @@ class AsyncBazaar:
     async def confirm_basket(
         self, id: int, body: types.ConfirmBody = {}, *, key: str, timeout: float | None = None
     ) -> types.Basket:
-        """Pass what was paid as `{"total": paid}`. Use another key than the one that made the basket."""
+        """Pass the `total` that the hold had when the payment began. Do not use the key that made the basket."""
         return cast(types.Basket, await self._post(f"/baskets/{id:d}/confirm", body, key, timeout))
 
     async def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
