@@ -105,10 +105,14 @@ class Checkout:
     def _take_back(self, attempt: str, payment: Payment) -> None:
         try:
             basket = self._basket_of(payment)
-            # A rejection can mean that the box office has taken the tickets back already, or that the customer has
-            # passed them on. So the orders decide: the money goes back if all tickets are back, whoever returned them.
-            with suppress(Rejected):
+            try:
                 self.bazaar.return_basket(basket["id"], key=f"{attempt}/return")
+            except Rejected as error:
+                # This token has another name than the web server's, whose own return may still be on its way.
+                if error.kind == "forbidden":
+                    raise
+            # A rejection can mean that the box office has taken the tickets back already, or that the customer has
+            # sold them. So the orders decide: the money goes back if all tickets are back, whoever returned them.
             orders = [self.bazaar.get_order(number) for number in basket["orders"]]
             are_back = all(order.get("returned") == order["quantity"] for order in orders)
             if are_back:

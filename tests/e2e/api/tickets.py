@@ -16,11 +16,12 @@ import traceback
 from collections import Counter
 from decimal import Decimal
 from pathlib import Path
+from unittest.mock import patch
 
 import shop
 from checkout import SHIPPING, Checkout
 from payments import Payments, run_sql
-from stock_bazaar import Bazaar
+from stock_bazaar import Bazaar, Rejected, ResponseInfo
 
 # More than any step executes.
 LINES_MAX = 200
@@ -194,12 +195,19 @@ for order in bazaar.list_orders(name="Ticket"):
 shipping = Counter({account: SHIPPING for account in +owned})
 assert kept == owned + shipping and kept.total() == sum(charges.values()) - sum(refunds.values())
 
-# A customer who has passed a ticket on gets a message and no refund, and the shop stops trying.
+# A worker whose token has another name may not return the tickets. It must leave the request to the other processes.
+ask_and_crash(absent)
+forbidden = Rejected("another token", ResponseInfo("", {}), {"kind": "forbidden"})
+with patch.object(bazaar, "return_basket", side_effect=forbidden):
+    checkout.work()
+assert absent.purchase().state == "returning"
+
+# A customer who has sold a ticket gets a message and no refund, and the shop stops trying.
 catalog.change_stock({"action": "set", "name": "Ticket", "sellers": "owners"})
 bazaar.create_order({"name": "Ticket", "type": "sell", "quantity": 1, "account": absent.account})
-absent.click("refund")
+wait_until(lambda: checkout.work() or is_idle())
 absent.read("cannot take these tickets back")
-assert is_idle() and not absent.purchase().payment.refunded
+assert not absent.purchase().payment.refunded
 
 # A hold that somebody else has changed and confirmed is not refunded.
 buyer = Buyer()
