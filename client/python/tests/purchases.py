@@ -138,6 +138,12 @@ orders = list(owner.list_orders(name="Mug"))
 kept = sum(cents for id, cents in charged.items() if id not in refunded)
 assert kept == sum(order["price"] * order["quantity"] * 100 + 490 for order in orders)
 
+# With a coupon, the customer pays less than the total of the goods.
+checkout.SHIPPING_CENTS -= 1000
+payment = pay(start())
+assert charged[payment.id] == 15800 - 510 and finish(payment) and payment.id not in refunded
+orders = list(owner.list_orders(name="Mug"))
+
 # A notice that comes after a return buys nothing.
 web.return_basket(basket(sold))
 assert finish(sold) == first and len(list(owner.list_orders(name="Mug"))) == len(orders) + 1
