@@ -107,7 +107,7 @@ export interface components {
         BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["BatchError"];
         /** @description The confirmation of a hold. */
         ConfirmBody: {
-            /** @description What the customer has paid. If the basket has another total, the error is `basket_changed`, and the hold stays open. */
+            /** @description The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open. */
             total?: components["schemas"]["Total"];
         };
         /**
