@@ -14,7 +14,7 @@ from decimal import Decimal
 from pathlib import Path
 
 from payments import Payment, Payments, run_sql
-from stock_bazaar import Bazaar, Rejected
+from stock_bazaar import Bazaar, BazaarError, Rejected
 from stock_bazaar.types import Basket, Line
 
 STOCK = "Ticket"
@@ -52,7 +52,8 @@ class Checkout:
         """Holds the tickets, and makes a payment for them. Raises `Rejected` if they cannot be held."""
         lines: list[Line] = [{"name": STOCK, "type": "buy", "quantity": quantity}]
         hold = self.bazaar.create_basket(
-            {"lines": lines, "account": account, "hold_seconds": self.hold_seconds, "reference": attempt}, key=attempt
+            {"lines": lines, "account": account, "hold_seconds": self.hold_seconds, "reference": attempt},
+            key=f"hold/{attempt}",
         )
         if hold["state"] != "held":
             return
@@ -67,7 +68,7 @@ class Checkout:
         id = basket["id"]
 
         # End the hold. A confirmation is rejected if the hold has expired, was changed, or lacks units after a count.
-        if basket["state"] == "held" and payment.status == "paid":
+        if basket["state"] == "held" and payment.status == "paid" and not payment.refunded:
             with suppress(Rejected):
                 basket = self.bazaar.confirm_basket(id, {"total": total})  # The total of the tickets, without shipping.
         if basket["state"] == "held":
@@ -99,24 +100,35 @@ class Checkout:
     def purchases(self, account: str) -> list[Purchase]:
         """The purchases of a customer, newest first."""
         sql = "SELECT attempt, payment, refund FROM purchases WHERE account = ? ORDER BY rowid DESC"
-        rows = [(attempt, self.payments.get(id), refund) for attempt, id, refund in run_sql(self.file, sql, account)]
-        return [Purchase(attempt, payment, self._basket_of(payment), refund) for attempt, payment, refund in rows]
+        purchases = []
+        for attempt, id, refund in run_sql(self.file, sql, account):
+            payment = self.payments.get(id)
+            try:
+                purchases.append(Purchase(attempt, payment, self._basket_of(payment), refund))
+            except BazaarError as error:
+                # A cluster that was restored from a backup lacks the later baskets. The customer can still buy.
+                if error.kind != "basket_not_found":
+                    raise
+                logging.warning("the basket of payment %s is lost; settle the payment by hand", id)
+        return purchases
 
     def _take_back(self, attempt: str, payment: Payment) -> None:
         try:
             basket = self._basket_of(payment)
+            is_forbidden = False
             try:
-                self.bazaar.return_basket(basket["id"], key=f"{attempt}/return")
+                self.bazaar.return_basket(basket["id"], key=f"return/{attempt}")
             except Rejected as error:
-                # This token has another name than the web server's, whose own return may still be on its way.
-                if error.kind == "forbidden":
-                    raise
+                is_forbidden = error.kind == "forbidden"
             # A rejection can mean that the box office has taken the tickets back already, or that the customer has
             # sold them. So the orders decide: the money goes back if all tickets are back, whoever returned them.
             orders = [self.bazaar.get_order(number) for number in basket["orders"]]
             are_back = all(order.get("returned") == order["quantity"] for order in orders)
             if are_back:
                 self.payments.refund(payment.id)
+            elif is_forbidden:
+                # The web server's own return may still be on its way.
+                raise RuntimeError("this token has another name than the one that sold the tickets")
             outcome = "done" if are_back else "refused"
             run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)
         except Exception as error:

@@ -166,6 +166,12 @@ class Call(Generic[Client]):
             self._retry_or_raise(failure)
         except (httpx.RequestError, ssl.SSLError, json.JSONDecodeError, UnicodeDecodeError) as error:
             self._retry_or_raise(_connection_failure(error, frontend))
+        except BaseException:
+            # The call was cancelled. If callers always give up before we do, none would get past a silent frontend.
+            if not self.request.is_stream and self.session.preferred is frontend:
+                frontends = self.session.frontends
+                self.session.preferred = frontends[(frontends.index(frontend) + 1) % len(frontends)]
+            raise
         finally:
             if self.stream_socket:
                 frontend.end_stream(self.stream_socket)

@@ -175,6 +175,16 @@ async def a_cancelled_call_is_repeated_with_its_key(bazaar):
             assert response_info(await client.create_order(BUY, key=key)).replayed
 
 
+async def cancelled_calls_leave_a_silent_frontend(_):
+    relay = await Relay().start("silent")
+    async with AsyncBazaar(relay.url, URL) as bazaar:
+        lookup = asyncio.create_task(bazaar.get_stock("S2"))
+        await until(lambda: relay.withheld)
+        lookup.cancel()
+        await failure(asyncio.CancelledError, lookup)
+        await bazaar.get_stock("S2")
+
+
 def an_interrupted_call_reports_its_key():
     def interrupt(server):
         connection = server.accept()[0]
@@ -219,6 +229,7 @@ for test in [
     close_ends_streams,
     close_lets_a_call_finish_but_not_retry,
     a_cancelled_call_is_repeated_with_its_key,
+    cancelled_calls_leave_a_silent_frontend,
 ]:
     print(test.__name__, flush=True)
     asyncio.run(run(test))

@@ -37,13 +37,13 @@ def refund(payment):
 checkout.create_payment, checkout.refund = create_payment, refund
 
 
-def lines(quantity=2):
+def lines(quantity):
     return [{"name": "Mug", "type": "buy", "quantity": quantity}]
 
 
 def start(attempt=None, client=web):
     checkout.bazaar = client
-    return payments.get(start_purchase(attempt or secrets.token_hex(12), lines()))
+    return payments.get(start_purchase(attempt or secrets.token_hex(12), {"Mug": 2}))
 
 
 def pay(payment):

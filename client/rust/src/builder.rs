@@ -81,6 +81,10 @@ impl Builder {
 
     /// Makes the client. Fails if a URL, the token or the authority is invalid, or if others could read the token.
     pub fn build(self) -> Result<Bazaar, SetupError> {
+        // reqwest would send these in place of the token, and they would appear in the log.
+        if self.urls.iter().filter_map(|url| Url::parse(url).ok()).any(|url| url.authority().contains('@')) {
+            return Err(SetupError("a frontend URL has a user name or a password; use a token".into()));
+        }
         check_urls(&self.urls)?;
         let mut builder = reqwest::Client::builder()
             .default_headers(self.headers()?)
@@ -119,6 +123,7 @@ impl Builder {
     }
 
     /// The TLS settings. They name their cryptography, so the program need not install a default for rustls.
+    #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
     fn tls(&self) -> Result<ClientConfig, SetupError> {
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -189,6 +194,7 @@ mod tests {
             (Bazaar::builder(["localhost:8080"]), "invalid frontend URL 'localhost:8080'"),
             (Bazaar::builder(["http://localhost/?a"]), "invalid frontend URL"),
             (remote().token("secret"), "http://10.0.0.1:1 would get the token unencrypted"),
+            (Bazaar::builder(["http://me:secret@localhost"]), "has a user name or a password"),
             (local().token(" \n"), "the token is empty"),
             (local().authority("missing.pem"), "cannot read the authority missing.pem"),
             (local().authority("Cargo.toml"), "it has no certificate"),

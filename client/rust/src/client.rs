@@ -9,7 +9,7 @@ use std::{
     ops::Deref,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -19,7 +19,7 @@ use bazaar_shop::IdempotencyKey;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use reqwest::{Method, RequestBuilder, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::time::sleep;
+use tokio::{sync::Mutex, time::sleep};
 
 use crate::{
     error::{Error, Failure},
@@ -29,11 +29,12 @@ use crate::{
 
 /// How long a call starts new attempts, unless the user says otherwise.
 const RETRY_DEFAULT: Duration = Duration::from_secs(30);
-/// The longest wait for the response to a change.
-///
-/// The frontend's deadline for trades is a setting that the client does not know. So the client waits for as long as
-/// the frontend answers liveness probes. This timeout matters only if the frontend runs but the connection has died.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the first attempt of a change waits for its response. This matters if the frontend runs, but the connection
+/// has died. It doubles with every attempt that times out, so that a large batch also crosses a slow network.
+const CHANGE_TIMEOUT_FIRST: Duration = Duration::from_secs(15);
+/// The longest wait for the response to a change. A call with no time for a retry waits this long, provided that the frontend
+/// answers liveness probes, because the frontend's deadline for trades is a setting that the client does not know.
+const CHANGE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The timeout of a probe that asks whether a frontend is ready or alive. It must allow for three round trips, which a
 /// new TLS connection and one request take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,6 +118,8 @@ struct Frontends {
     /// Whether to probe the frontends before the next request. This is true at the start, and after a request has
     /// failed.
     is_due: AtomicBool,
+    /// Held during the probes, so that other calls wait for their result and do not go to a frontend that has failed.
+    choosing: Mutex<()>,
 }
 
 /// A client for the frontends of one cluster. Cloning is cheap, and clones share their connections.
@@ -137,7 +140,13 @@ impl fmt::Debug for Bazaar {
 impl Bazaar {
     /// Makes a client with the default options. `urls` must not be empty.
     pub(crate) fn of(urls: Vec<String>, transport: Transport) -> Self {
-        let frontends = Frontends { urls, transport, current: AtomicUsize::new(0), is_due: AtomicBool::new(true) };
+        let frontends = Frontends {
+            urls,
+            transport,
+            current: AtomicUsize::new(0),
+            is_due: AtomicBool::new(true),
+            choosing: Mutex::new(()),
+        };
         Self { frontends: Arc::new(frontends), cluster: None, accepts_stale: false, retry: RETRY_DEFAULT }
     }
 
@@ -177,7 +186,8 @@ impl Bazaar {
     /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
     /// explanation.
     pub async fn choose(&self) -> &str {
-        let Frontends { urls, current, is_due, .. } = &*self.frontends;
+        let Frontends { urls, current, is_due, choosing, .. } = &*self.frontends;
+        let _choosing = choosing.lock().await;
         if urls.len() > 1 && is_due.swap(false, Ordering::Relaxed) {
             let mut probes = FuturesUnordered::new();
             for (index, url) in urls.iter().enumerate() {
@@ -227,6 +237,8 @@ impl Bazaar {
             let result = attempt(url).await;
             match &result {
                 Err(failure) if failure.is_retryable() => tracing::warn!("{url}{path}: {failure}"),
+                // Waiting does not cure an expired certificate or a broken proxy, but another frontend may work.
+                Err(Failure::Untrusted(_) | Failure::Foreign { status: ..304 | 305.., .. }) => {}
                 _ => guard.0 = None,
             }
             result
@@ -267,13 +279,17 @@ impl Bazaar {
         body: &impl Serialize,
     ) -> Result<Reply<T>, Error> {
         let may_have_happened = &AtomicBool::new(false);
+        let first = if self.retry > CHANGE_TIMEOUT_FIRST { CHANGE_TIMEOUT_FIRST } else { CHANGE_TIMEOUT_MAX };
+        let timeouts = &AtomicU32::new(0);
         let attempt = |url| async move {
-            let request = self.request(Method::POST, url, path).await.timeout(CHANGE_TIMEOUT).json(body);
+            let limit = (first * 2u32.saturating_pow(timeouts.load(Ordering::Relaxed))).min(CHANGE_TIMEOUT_MAX);
+            let request = self.request(Method::POST, url, path).await.timeout(limit).json(body);
             let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
             let result = tokio::select! {
                 response = send(request) => response.and_then(|response| Reply::of(&response)),
                 () = self.until_silent(url) => Err(Failure::Timeout),
             };
+            timeouts.fetch_add(matches!(result, Err(Failure::Timeout)).into(), Ordering::Relaxed);
             if result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
                 may_have_happened.store(true, Ordering::Relaxed);
             }
@@ -306,7 +322,7 @@ impl Drop for ChooseAgain<'_> {
 }
 
 /// Adds a header to `request` if there is a value for it.
-pub(crate) fn with_header(request: RequestBuilder, name: &str, value: Option<&str>) -> RequestBuilder {
+fn with_header(request: RequestBuilder, name: &str, value: Option<&str>) -> RequestBuilder {
     match value {
         Some(value) => request.header(name, value),
         None => request,

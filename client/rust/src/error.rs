@@ -21,7 +21,7 @@ pub enum Error {
         cause: Box<Failure>,
     },
     /// This call has changed nothing, for example because the token or the request is invalid. That says nothing about
-    /// earlier calls with the same key. Correct the cause, and keep the key.
+    /// earlier calls with the same key. Correct the cause, and keep the key, unless it was reused.
     #[error(transparent)]
     Failed(#[from] Failure),
     /// The cursor of a feed belongs to another cluster, for example after a restore. Discard what you have derived from
@@ -83,7 +83,7 @@ pub enum Failure {
     /// A bazaar process answered with an error.
     #[error("{}", api_text(.0))]
     Api(ApiError),
-    /// Something else answered, such as a proxy.
+    /// Something else answered, such as a proxy, or a stream has invalid content.
     #[error("status {status}: {text}")]
     Foreign {
         status: u16,
@@ -152,8 +152,11 @@ impl Failure {
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
             Self::Api(error) => match error.code {
                 // These rejections are final, because a leader has looked up the key. The exception is a plain
-                // `NotFound`, which means that the server lacks the route.
-                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
+                // `NotFound`, which means that the server lacks the route. And the outcome is unknown if the change was
+                // accepted, but the token may no longer read its result.
+                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => {
+                    error.outcome == Some(CommitStatus::Unknown)
+                }
                 // The leader has found that the basket or order belongs to another token, so nothing has happened.
                 403 if error.outcome == Some(CommitStatus::NotApplied) => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
@@ -224,6 +227,7 @@ mod tests {
             assert!(answered(kind, None) && !answered(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
         }
         assert!(!answered(ErrorKind::InsufficientQuantity, None));
+        assert!(answered(ErrorKind::BasketNotFound, Some(CommitStatus::Unknown)));
         for status in [404, 502] {
             assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(false));
         }

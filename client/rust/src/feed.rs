@@ -8,10 +8,10 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    client::{Bazaar, with_header},
+    client::Bazaar,
     error::{Error, Failure},
-    http::{READ_TIMEOUT, successful},
-    sse::{Parser, SseMessage},
+    http::{READ_TIMEOUT, parameter, successful, with_query},
+    sse::{Parser, SseMessage, invalid},
     types::Cursor,
 };
 
@@ -147,7 +147,7 @@ impl Reader {
             let (cursor, result) = match parse(&message) {
                 Ok(parsed) => parsed,
                 // The cursor stays, so a caller who goes on gets the same error, and does not skip an item.
-                Err(why) => return self.fail(Failure::Broken(format!("invalid message in the stream: {why}"))),
+                Err(why) => return self.fail(invalid(why)),
             };
             self.cursor = cursor;
             if let Some(result) = result {
@@ -203,21 +203,22 @@ struct Connection {
 impl Connection {
     /// Opens the stream at `path`. Returns the connection and the cursor at which it begins.
     async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Failure> {
+        // The cursor goes into the query, because a proxy may drop the header `Last-Event-ID`.
+        let path = &with_query(path, [parameter("after", after)]);
         let attempt = |url| async move {
             let request = bazaar.request(Method::GET, url, path).await.header(header::ACCEPT, EVENT_STREAM);
-            let request = with_header(request, "last-event-id", after.map(Cursor::to_string).as_deref());
             let head = async { successful(request.send().await?).await };
             let response = timeout(READ_TIMEOUT, head).await.map_err(|_| Failure::Timeout)??;
             let kind = response.headers().get(header::CONTENT_TYPE);
             if !kind.is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes())) {
-                return Err(Failure::Foreign { status: response.status().as_u16(), text: "not a stream".into() });
+                return Err(invalid(format!("its content type is not {EVENT_STREAM}")));
             }
             let mut connection = Self { response, parser: Parser::default(), received: VecDeque::new() };
             let cursor = match after {
                 Some(cursor) => cursor.clone(),
                 // A stream first says where it starts. Without that, a reconnection would skip the items in between.
                 None => (connection.next_message().await?.id.and_then(|id| id.parse().ok()))
-                    .ok_or_else(|| Failure::Broken("invalid response: the stream has no start".into()))?,
+                    .ok_or_else(|| invalid("it does not say where it starts"))?,
             };
             Ok((connection, cursor))
         };

@@ -6,6 +6,11 @@ use crate::error::Failure;
 /// half as long.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 
+/// The failure for a stream whose content is wrong. It is not retryable, because the same content would come again.
+pub(crate) fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::Foreign { status: 200, text: format!("invalid stream: {why}") }
+}
+
 /// One server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SseMessage {
@@ -40,7 +45,7 @@ impl Parser {
                 self.line.push(*byte);
             }
             if self.line.len() > LINE_BYTES_MAX {
-                return Err(Failure::Broken(format!("the stream has a line of more than {LINE_BYTES_MAX} bytes")));
+                return Err(invalid(format!("a line has more than {LINE_BYTES_MAX} bytes")));
             }
         }
         Ok(events)
@@ -96,6 +101,7 @@ mod tests {
     fn an_incomplete_event_is_ignored_and_an_endless_line_is_an_error() {
         let mut parser = Parser::default();
         assert_eq!(parser.take(b"data: half").unwrap(), []);
-        assert!(parser.take(&[b'x'; LINE_BYTES_MAX + 1]).is_err());
+        let failure = parser.take(&[b'x'; LINE_BYTES_MAX + 1]).unwrap_err();
+        assert!(!failure.is_retryable() && failure.to_string().contains("a line has more than"), "{failure}");
     }
 }

@@ -32,7 +32,7 @@ use crate::{
 
 /// The timeout of small reads, such as health and membership. It is short, so that one paused process does not delay
 /// the report on the others.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of larger reads, such as inventories, digests and the Raft state.
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a backup or an audit. A replica reads its whole state before it answers such a request.
@@ -229,12 +229,7 @@ pub async fn change_stock(
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
 pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
-    probe(caller, &format!("{base}/readyz")).await
-}
-
-/// Sends a `GET` to the URL, and succeeds if the response has a 2xx status. The body is ignored.
-pub async fn probe(caller: &Caller, url: &str) -> Result<(), Failure> {
-    let response = dns::send(caller.get(url).timeout(LOOK_TIMEOUT)).await?;
+    let response = dns::send(caller.get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 

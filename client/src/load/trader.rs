@@ -21,6 +21,7 @@ use super::{
     record::Record,
     report::Request,
 };
+use crate::output::exit::advised;
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
 const TRADE_QUANTITY_MAX: u64 = 10;
@@ -123,7 +124,7 @@ impl Trader {
                 Some(lookup.quantity)
             }
             Err(failure) => {
-                report.fail(Request::Lookup, format!("cannot look up {name}: {failure}"));
+                report.fail(Request::Lookup, format!("cannot look up {name}: {}", advised(&failure)));
                 None
             }
         }
@@ -172,7 +173,7 @@ impl Trader {
                 // Random trades can exhaust or overfill a stock, so these rejections are correct results.
                 Some(ErrorKind::InsufficientQuantity | ErrorKind::QuantityLimit) => report.rejected += 1,
                 _ => {
-                    report.fail(Request::Trade, format!("cannot trade {}: {failure}", body.name));
+                    report.fail(Request::Trade, format!("cannot trade {}: {}", body.name, advised(&failure)));
                 }
             },
         }
@@ -247,6 +248,7 @@ impl VersionsSeen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::exit::advised;
 
     #[test]
     fn a_lookup_of_a_lower_version_is_stale() {

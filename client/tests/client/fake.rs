@@ -371,10 +371,9 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
 }
 
 /// Sends the existing orders after `Last-Event-ID` and closes the connection, so that clients have to reconnect.
-async fn stream(State(state): Shared, headers: HeaderMap) -> Response {
+async fn stream(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Response {
     let mut state = state.lock();
-    let named = headers.get("last-event-id").map(|id| id.to_str().unwrap().parse().unwrap());
-    let mut after: u64 = named.unwrap_or(state.orders.len() as u64);
+    let mut after = query.get("after").copied().unwrap_or(state.orders.len() as u64);
     state.streams.push(after);
     let mut beginning = ": keep-alive\n\n".to_owned();
     if after > state.orders.len() as u64 {

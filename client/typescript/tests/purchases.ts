@@ -26,14 +26,14 @@ provider.refund = async ({ id }) => {
   refunded.add(id);
 };
 
-const lines = (quantity = 2): Line[] => [{ name: "Mug", type: "buy", quantity }];
+const lines = (quantity: number): Line[] => [{ name: "Mug", type: "buy", quantity }];
 const basket = (payment: Payment) => Number(payment.metadata.basket);
 const failed = (payment: Payment) => ({ ...payment, paid: false });
 const setStock = (fields: object) => owner.changeStock({ action: "set", name: "Mug", ...fields });
 
 async function start(attempt = randomBytes(12).toString("hex"), client = web) {
   bazaar = client;
-  return payments.get(await startPurchase(attempt, lines()))!;
+  return payments.get(await startPurchase(attempt, { Mug: 2 }))!;
 }
 
 function pay(payment: Payment & { cents: bigint }) {

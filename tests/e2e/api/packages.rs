@@ -90,8 +90,10 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy
-        venv/bin/mypy --strict checkout.py; cp "$project"/client/python/tests/*.py ."#;
+    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy fastapi
+        awk '/^```/ { block += /python/; inside = /python/; next } inside && block == 2' "$project/client/python/README.md" >server.py
+        grep -q FastAPI server.py; venv/bin/mypy --strict checkout.py server.py
+        cp "$project"/client/python/tests/*.py ."#;
     use_package("python", "checkout.py", install, |name| format!("exec venv/bin/python {name}.py")).await
 }
 

@@ -104,6 +104,10 @@ async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<
         timeout(Duration::from_secs(1), bazaar.create_order(&key, &trade)).await.ok()
     })
     .await??;
+    // Calls that begin together all wait for the choice of a frontend. Without retries, a wrong choice fails them.
+    let fresh = Bazaar::builder([cluster.url_of(silent).as_str(), bazaar.url()]).token("test");
+    let fresh = fresh.authority(cluster.certificate("authority.pem")).build()?.retry_for(Duration::ZERO);
+    try_join_all([(); 4].map(|()| fresh.get_order(order.number))).await?;
     cluster.signal(silent, "CONT")?;
 
     cluster.kill(Name::Frontend(1));

@@ -209,6 +209,14 @@ wait_until(lambda: checkout.work() or is_idle())
 absent.read("cannot take these tickets back")
 assert not absent.purchase().payment.refunded
 
+# A payment that was refunded before its notice arrived buys nothing.
+buyer = Buyer()
+reserve(buyer)
+pay_and_leave("good")(buyer)
+payments.refund(buyer.purchase().payment.id)
+checkout.work()
+assert buyer.purchase().basket["state"] == "cancelled"
+
 # A hold that somebody else has changed and confirmed is not refunded.
 buyer = Buyer()
 reserve(buyer)

@@ -7,12 +7,15 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::frontend::{Frontend, is_http},
+    api::{
+        admin::LOOK_TIMEOUT,
+        frontend::{Frontend, is_http},
+    },
     commands::WAIT_S_MAX,
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit, advised},
+        exit::{CliError, Exit, Failure, advised},
     },
 };
 
@@ -81,12 +84,16 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
     let deadline = Instant::now() + timeout;
     let ready = async {
         loop {
-            let Err(failure) = (match goal {
-                Goal::Live => process.get_liveness().await,
-                Goal::Ready => process.get_readiness(None).await,
-            }) else {
-                return Ok(());
+            let ask = async {
+                match goal {
+                    Goal::Live => process.get_liveness().await,
+                    Goal::Ready => process.get_readiness(None).await,
+                }
             };
+            // Choosing among several frontends has its own time limit.
+            process.choose().await;
+            let answer = tokio::time::timeout(LOOK_TIMEOUT, ask).await.unwrap_or(Err(Failure::Timeout));
+            let Err(failure) = answer else { return Ok(()) };
             let url = process.url();
             if failure.is_denied() {
                 bail!(CliError::caused_by(&failure, format!("cannot access {url}: {}", advised(&failure))));

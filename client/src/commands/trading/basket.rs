@@ -321,7 +321,7 @@ fn parse_line(line: &str) -> Result<LineBody> {
 
 /// Parses the value of `--total`, an amount of money such as `31.98`.
 fn parse_total(text: &str) -> Result<Total, &'static str> {
-    serde_json::from_str(text).map_err(|_| "expected an amount with at most two decimals, such as 31.98")
+    text.parse().map_err(|_| "expected an amount with at most two decimals, such as 31.98")
 }
 
 /// Waits for a request that ends a hold, and prints the basket.

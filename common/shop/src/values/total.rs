@@ -1,10 +1,12 @@
 //! Sums of money.
 
-use std::fmt;
+use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
+
+use super::InvalidValue;
 
 /// A sum in whole cents. The largest basket needs 78 bits. In JSON, it is a number with all its digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ToSchema)]
@@ -36,11 +38,21 @@ impl<'de> Deserialize<'de> for Total {
             return i128::deserialize(deserializer).map(Self);
         }
         let text = Box::<RawValue>::deserialize(deserializer)?;
-        let (whole, decimals) = text.get().split_once('.').unwrap_or((text.get(), ""));
+        text.get().parse().map_err(de::Error::custom)
+    }
+}
+
+impl FromStr for Total {
+    type Err = InvalidValue;
+
+    /// Parses an amount with at most two decimals, such as `31.98`.
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
+        let is_amount = whole.ends_with(|last: char| last.is_ascii_digit()) && decimals.len() <= 2;
         // Pad the decimals to two digits and drop the point, which gives cents: `47.9` becomes 4790.
         match format!("{whole}{decimals:0<2}").parse() {
-            Ok(cents) if decimals.len() <= 2 => Ok(Self(cents)),
-            _ => Err(de::Error::custom(format_args!("expected an amount with two decimals, got {text}"))),
+            Ok(cents) if is_amount => Ok(Self(cents)),
+            _ => Err(InvalidValue(format!("expected an amount with two decimals, got {text}"))),
         }
     }
 }

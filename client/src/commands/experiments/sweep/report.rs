@@ -227,8 +227,9 @@ impl Report for SweepReport {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
     use stock_bazaar::retry::Attempted;
+
+    use super::*;
 
     /// Each repeat has two lookups, one of them a cache hit, and perhaps a trade.
     fn point(cache: Cache, repeats: &[(u64, Option<u64>)]) -> Point {

@@ -12,7 +12,7 @@ use bazaar_shop::{IdempotencyKey, StockName};
 use crate::{load::record::Records, output::verdicts::Row};
 
 /// The name of the check that order numbers are consecutive.
-pub(super) const NO_GAPS: &str = "order numbers have no gaps";
+const NO_GAPS: &str = "order numbers have no gaps";
 /// Each check remembers at most this many problems.
 const PROBLEMS_MAX: usize = 100;
 

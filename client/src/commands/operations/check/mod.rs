@@ -28,7 +28,10 @@ use audit::OrderAudit;
 use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join, join_all};
-use stock_bazaar::{retry::retrying, types::EventFilter, types::OrderFilter};
+use stock_bazaar::{
+    retry::retrying,
+    types::{EventFilter, OrderFilter},
+};
 use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 use tokio::time::Instant;
 
@@ -101,9 +104,8 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     must_have_access(&context.frontend, &all).await?;
     must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
-    let has_gaps = rows.iter().any(|row| row.name == audit::NO_GAPS && !row.passed);
-    // A token that is bound to one account sees only that account's orders, so its gaps are no fault in the data.
-    if has_gaps && context.frontend.sees_all_orders().await == Ok(false) {
+    // A token that is bound to one account sees only that account's events, so what it misses is no fault in the data.
+    if rows.iter().any(|row| !row.passed) && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
         bail!(CliError::new(Exit::Refused, message));
     }
