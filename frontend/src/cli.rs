@@ -186,7 +186,8 @@ mod tests {
         let address: SocketAddr = "127.0.0.1:8080".parse().unwrap();
         assert_eq!(of_instance(address, 1).unwrap(), address);
         assert_eq!(of_instance(address, 3).unwrap().port(), 8280);
-        assert!(of_instance("127.0.0.1:65500".parse().unwrap(), 2).is_err());
+        let too_high = of_instance("127.0.0.1:65500".parse().unwrap(), 2).unwrap_err();
+        assert_eq!(too_high.to_string(), "--instance 2: port 65500 plus 100 exceeds 65535");
         assert_eq!(numbered(Path::new("logs/cache.log"), 1), Path::new("logs/cache.log"));
         assert_eq!(numbered(Path::new("logs/cache.log"), 2), Path::new("logs/cache-2.log"));
         assert_eq!(numbered(Path::new("cache"), 3), Path::new("cache-3"));

@@ -255,17 +255,19 @@ mod tests {
 
     #[test]
     fn only_a_local_page_with_the_token_is_authorized() {
-        let is_authorized = |host, origin, token| authorize(&request(host, origin, token), TOKEN).is_ok();
-        assert!(is_authorized("127.0.0.1:8080", Some("http://127.0.0.1:8080"), TOKEN));
-        assert!(is_authorized("localhost:8080", Some("http://localhost:8080"), TOKEN));
-        assert!(is_authorized("[::1]:8080", Some("http://[::1]:8080"), TOKEN));
-        assert!(!is_authorized("127.0.0.1:8080", Some("http://evil.example"), TOKEN));
-        assert!(!is_authorized("127.0.0.1:8080", Some("http://127.0.0.1:9090"), TOKEN));
-        assert!(!is_authorized("127.0.0.1:8080", None, TOKEN));
-        assert!(!is_authorized("bazaar.example:8080", Some("http://bazaar.example:8080"), TOKEN));
-        assert!(!is_authorized("127.0.0.1:8080", Some("http://127.0.0.1:8080"), ""));
-        assert!(!is_authorized("127.0.0.1:8080", Some("http://127.0.0.1:8080"), &TOKEN[1..]));
-        assert!(!is_authorized("127.0.0.1:8080", Some("http://127.0.0.1:8080"), "0123456789abcdef0123456789abcdeX"));
+        for host in ["127.0.0.1:8080", "localhost:8080", "[::1]:8080"] {
+            assert_eq!(authorize(&request(host, Some(&format!("http://{host}")), TOKEN), TOKEN), Ok(()));
+        }
+        let refusal = |host, origin, token| authorize(&request(host, origin, token), TOKEN).unwrap_err();
+        for origin in [Some("http://evil.example"), Some("http://127.0.0.1:9090"), None] {
+            assert_eq!(refusal("127.0.0.1:8080", origin, TOKEN), "the request comes from another website");
+        }
+        let remote = refusal("bazaar.example:8080", Some("http://bazaar.example:8080"), TOKEN);
+        assert_eq!(remote, "only browsers on this machine can send commands");
+        for token in ["", &TOKEN[1..], "0123456789abcdef0123456789abcdeX"] {
+            let reason = refusal("127.0.0.1:8080", Some("http://127.0.0.1:8080"), token);
+            assert!(reason.starts_with("missing or wrong token"), "{reason}");
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ use super::{
 use crate::metrics;
 
 /// Maximum number of requests that one step of the state machine accepts.
-const ARRIVALS_PER_STEP_MAX: usize = 1_024;
+pub(super) const ARRIVALS_PER_STEP_MAX: usize = 1_024;
 /// Longest sleep when the state machine needs no tick.
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
 

@@ -63,3 +63,26 @@ async fn write_lines(mut file: File, mut queued: mpsc::Receiver<Vec<StockName>>)
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_queued_line_is_written_in_order_with_its_first_names() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("cache.log");
+        let names = |line: usize| (line..).map(|number| format!("S{number}"));
+        let lines = 0..2 * QUEUED_LINES_MAX + 1;
+        let (sender, queued) = mpsc::channel(lines.len());
+        let log = CacheLog { lines: sender };
+        for line in lines.clone() {
+            log.append(names(line).take(LINE_NAMES_MAX + 1).map(|name| name.parse().unwrap()));
+        }
+        drop(log);
+        write_lines(File::create(&path).await.unwrap(), queued).await;
+        let expected: String =
+            lines.map(|line| Vec::from_iter(names(line).take(LINE_NAMES_MAX)).join(" ") + "\n").collect();
+        assert!(std::fs::read_to_string(&path).unwrap() == expected);
+    }
+}

@@ -208,3 +208,21 @@ fn is_stale(head: &HeaderMap) -> bool {
 fn unavailable(reason: &dyn std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::CatalogUnavailable, format!("the request to the catalog failed ({reason}); try again"))
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lookup_that_finds_the_queue_full_fails_at_once_and_the_others_stay_queued() {
+        let address = bazaar_protocol::config::CatalogConfig::default().service;
+        let (client, queue) = CatalogClient::new(Caller::new(), address, ReadConsistency::Strong, Duration::ZERO);
+        let fetch = Fetch { name: "A".parse().unwrap(), for_cache: false };
+        let look_up = || client.stock(fetch, Consistency::Current).now_or_never().map(Result::unwrap_err);
+        assert!((0..QUEUED_FETCHES_MAX).all(|_| look_up().is_none()));
+        assert_eq!(look_up(), Some(unavailable(&"too many lookups are waiting")));
+        assert_eq!(queue.len(), QUEUED_FETCHES_MAX);
+    }
+}

@@ -181,3 +181,148 @@ fn send_fetches(link: &CatalogLink, queued: &[QueuedFetch]) -> Option<Span> {
     link.send(&FrontendToCatalog::Fetch(queued.iter().map(|queued| queued.fetch).collect()), shared.as_ref());
     span
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::{Router, extract::Request, routing::get};
+    use bazaar_protocol::{
+        config::{ClusterConfig, ReadConsistency},
+        internal::{Fetch, PREFETCHES_MAX, Protocol, Serving},
+    };
+    use bazaar_server::{
+        Caller, Clock, HttpLimits,
+        link::Hello,
+        security::tls::{Connector, Identity},
+    };
+    use bazaar_shop::{Cents, StockName};
+    use bazaar_test_support::wait::WAIT_MAX;
+    use tokio::{net::TcpListener, sync::oneshot, time::timeout};
+
+    use super::*;
+    use crate::lookup::catalog_client::CatalogClient;
+
+    /// The catalog's end of the link.
+    struct FakeCatalog(Link<CatalogToFrontend, FrontendToCatalog>);
+
+    impl FakeCatalog {
+        /// Starts a link task that sends the lookups in `queue`, and has a cache for `cache_size` stocks.
+        async fn start(queue: mpsc::Receiver<QueuedFetch>, cache_size: usize) -> (Self, Arc<Lookups>) {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let (accepted, mut links) = mpsc::unbounded_channel();
+            let accept = move |request: Request| {
+                let (response, link) = Hello::<CacheHello>::of(&request, Identity::Catalog, "c1").unwrap().accept("c1");
+                assert!(accepted.send(link).is_ok());
+                std::future::ready(response)
+            };
+            let routes = Router::new().route(CacheHello::PATH, get(accept));
+            tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+            let text =
+                "[[replica]]\nid = 1\nservice = \"127.0.0.1:9\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"";
+            let config = ClusterConfig::parse(text).unwrap();
+            let (client, _) =
+                CatalogClient::new(Caller::new(), config.catalog.service.clone(), ReadConsistency::Strong, WAIT_MAX);
+            let lookups = Arc::new(Lookups::new(cache_size, Clock::start(), client, None));
+            let task = LinkTask {
+                lookups: Arc::clone(&lookups),
+                replicas: Replicas::new(&config, Connector::default(), Some("c1".into()), None),
+                dialer: Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address.to_string()),
+                queue,
+                public: address,
+                renew_every: WAIT_MAX,
+                on_change: Box::new(|| {}),
+            };
+            tokio::spawn(task.run(CancellationToken::new()));
+            (Self(timeout(WAIT_MAX, links.recv()).await.unwrap().unwrap()), lookups)
+        }
+
+        /// The next message that is not a renewal.
+        async fn receive(&mut self) -> FrontendToCatalog {
+            loop {
+                match timeout(WAIT_MAX, self.0.receive()).await.expect("a message in time").expect("an open link").0 {
+                    FrontendToCatalog::Renew { .. } => {}
+                    message => return message,
+                }
+            }
+        }
+
+        /// Checks that the next message asks for exactly these stocks.
+        async fn expect_fetch(&mut self, names: &[StockName]) {
+            let fetches = names.iter().map(|&name| Fetch { name, for_cache: true });
+            assert_eq!(self.receive().await, FrontendToCatalog::Fetch(fetches.collect()));
+        }
+
+        fn respond(&self, names: &[StockName]) {
+            let reading =
+                |&name| Reading { value: Some(stock(name)), index: 1, cacheable: true, serving: Serving::Yes };
+            self.0.send(&CatalogToFrontend::Fetched(names.iter().map(reading).collect()), None);
+        }
+
+        /// Invalidates `names`, and checks that the next message acknowledges that and asks for `prefetch`.
+        async fn invalidate(&mut self, names: &[StockName], prefetch: &[StockName]) {
+            self.0.send(&CatalogToFrontend::Invalidate(InvalidatedStocks::Named(names.to_vec())), None);
+            assert_eq!(self.receive().await, FrontendToCatalog::Acknowledge { prefetch: prefetch.to_vec() });
+        }
+    }
+
+    fn stock(name: StockName) -> Stock {
+        Stock::new(name, Cents::new(100).unwrap(), 5)
+    }
+
+    type Response = oneshot::Receiver<Reading<Option<Arc<StockResponse>>>>;
+
+    /// Queues the lookups of `count` different stocks.
+    fn queue_lookups(count: usize) -> (Vec<StockName>, mpsc::Receiver<QueuedFetch>, Vec<Response>) {
+        let names: Vec<StockName> = (0..count).map(|number| format!("S{number}").parse().unwrap()).collect();
+        let (sender, queue) = mpsc::channel(count);
+        let look_up = |&name| {
+            let (reply, response) = oneshot::channel();
+            sender.try_send(QueuedFetch { fetch: Fetch { name, for_cache: true }, context: None, reply }).unwrap();
+            response
+        };
+        let responses = names.iter().map(look_up).collect();
+        (names, queue, responses)
+    }
+
+    #[tokio::test]
+    async fn lookups_beyond_the_messages_in_flight_wait_and_each_gets_its_own_stock() {
+        let (names, queue, responses) = queue_lookups((FETCH_MESSAGES_MAX + 1) * FETCHES_MAX + 1);
+        let (mut catalog, _lookups) = FakeCatalog::start(queue, 0).await;
+        let messages: Vec<&[StockName]> = names.chunks(FETCHES_MAX).collect();
+        for message in &messages[..FETCH_MESSAGES_MAX] {
+            catalog.expect_fetch(message).await;
+        }
+        // No further lookups come before this acknowledgement, and the waiting ones do not hold it up.
+        catalog.invalidate(&[], &[]).await;
+        for (position, message) in messages.iter().enumerate() {
+            catalog.respond(message);
+            if let Some(next) = messages.get(position + FETCH_MESSAGES_MAX) {
+                catalog.expect_fetch(next).await;
+            }
+        }
+        for (name, response) in names.iter().zip(responses) {
+            let reading = timeout(WAIT_MAX, response).await.expect("a response in time").expect("a response");
+            assert_eq!(reading.value.unwrap().stock.name, *name);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_long_invalidation_is_acknowledged_once_and_every_prefetched_stock_returns_to_the_cache() {
+        let (names, queue, _responses) = queue_lookups(2 * PREFETCHES_MAX + 1);
+        let (mut catalog, lookups) = FakeCatalog::start(queue, names.len()).await;
+        let cached = || Vec::from_iter(lookups.cache.lock().names()).into_iter().rev().collect::<Vec<_>>();
+        for message in names.chunks(FETCHES_MAX) {
+            catalog.expect_fetch(message).await;
+            catalog.respond(message);
+        }
+        // The task handles messages in order, so an empty invalidation waits for the earlier ones.
+        catalog.invalidate(&[], &[]).await;
+        assert_eq!(cached(), names);
+        let prefetch = &names[..PREFETCHES_MAX];
+        catalog.invalidate(&names, prefetch).await;
+        assert_eq!(cached(), []);
+        catalog.0.send(&CatalogToFrontend::Prefetched(prefetch.iter().copied().map(stock).collect()), None);
+        catalog.invalidate(&[], &[]).await;
+        assert_eq!(cached(), prefetch);
+    }
+}

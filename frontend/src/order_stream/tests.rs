@@ -2,10 +2,10 @@
 
 use bazaar_shop::{
     Cents, IdempotencyKey, Order, Quantity, Side, StockName,
-    feed::{Event, Progress},
+    feed::{Event, EventType, OtherEvent, Progress, UnitChange},
 };
 
-use super::ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, chunk_of};
+use super::ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, View, chunk_of};
 
 fn order(number: u64) -> Order {
     Order {
@@ -61,15 +61,63 @@ fn the_buffer_returns_the_orders_after_a_number() {
     );
 }
 
+/// Reads all chunks after `cursor`, and returns the ids in each.
+fn chunks(ring: &Ring, mut cursor: u64, view: View) -> Vec<Vec<u64>> {
+    let mut chunks = Vec::new();
+    while let RingRead::Chunk(chunk) = ring.after(cursor, &Filter { view, ..Filter::default() }) {
+        assert!(chunk.last > cursor, "a chunk moves the cursor");
+        let lines = std::str::from_utf8(&chunk.bytes).unwrap().lines();
+        let ids: Vec<u64> = lines.filter_map(|line| line.strip_prefix("id: ")?.parse().ok()).collect();
+        assert_eq!(chunk.count, ids.len() as u64);
+        chunks.push(ids);
+        cursor = chunk.last;
+    }
+    assert_eq!(cursor, ring.last(view));
+    chunks
+}
+
 #[test]
-fn the_buffer_and_its_chunks_are_bounded() {
-    let ring_max = u64::try_from(RING_ORDERS_MAX).unwrap();
-    let chunk_max = u64::try_from(CHUNK_ORDERS_MAX).unwrap();
+fn a_full_buffer_drops_its_oldest_orders_and_returns_all_others_in_chunks() {
+    let last = RING_ORDERS_MAX as u64 + 5;
     let mut ring = starting_after(0);
-    ring.extend(orders(1..=ring_max + 5));
+    ring.extend(orders(1..=last));
     assert_eq!(ring.after(4, &Filter::default()), RingRead::Behind);
-    let RingRead::Chunk(chunk) = ring.after(5, &Filter::default()) else { panic!("no newer orders") };
-    assert_eq!((chunk.last, chunk.count), (5 + chunk_max, chunk_max));
+    for cursor in [5, last - CHUNK_ORDERS_MAX as u64 - 1] {
+        let rest: Vec<u64> = (cursor + 1..=last).collect();
+        assert_eq!(chunks(&ring, cursor, View::Orders), Vec::from_iter(rest.chunks(CHUNK_ORDERS_MAX)));
+    }
+}
+
+/// The event of a hold with `weight` stocks.
+fn hold(events: u64, orders: u64, weight: usize) -> Event {
+    Event::Other(Box::new(OtherEvent {
+        progress: Progress { events, orders },
+        kind: EventType::HoldMade,
+        time: Default::default(),
+        token: None,
+        reference: None,
+        account: None,
+        basket: Some(1),
+        expires: None,
+        stock: None,
+        changes: vec![UnitChange { name: StockName::new("A").unwrap(), on_hand: 0, held: 1 }; weight],
+    }))
+}
+
+#[test]
+fn events_that_are_larger_than_a_chunk_are_sent_whole_and_take_their_room_in_the_buffer() {
+    let later_order = |number| Event::Order(Order { other_events: 2, ..order(number) });
+    let mut ring = starting_after(0);
+    ring.extend(orders(1..=1));
+    ring.extend(vec![hold(2, 1, CHUNK_ORDERS_MAX + 1), hold(3, 1, CHUNK_ORDERS_MAX), later_order(2), later_order(3)]);
+    assert_eq!(chunks(&ring, 0, View::Events), [vec![1, 2], vec![3], vec![4, 5]]);
+    assert_eq!(chunks(&ring, 0, View::Orders), [vec![1], vec![2, 3]]);
+    // This hold leaves room only for the last order, which is event 5.
+    ring.extend(vec![hold(6, 3, RING_ORDERS_MAX - 1)]);
+    for (view, oldest, rest) in [(View::Events, 5, vec![5, 6]), (View::Orders, 3, vec![3])] {
+        assert_eq!(ring.after(oldest - 2, &Filter { view, ..Filter::default() }), RingRead::Behind);
+        assert_eq!(chunks(&ring, oldest - 1, view), [rest]);
+    }
 }
 
 #[test]

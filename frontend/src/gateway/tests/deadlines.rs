@@ -47,7 +47,8 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     harness.call_fails(CallError::Refused);
     harness.loses_quorum();
     harness.run_to(TRADE_DEADLINE_MS);
-    assert_eq!(harness.error_of(id).outcome, Some(CommitStatus::Unknown));
+    let error = harness.error_of(id);
+    assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod counts;
 mod deadlines;
 mod sending;
+mod sizes;
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,

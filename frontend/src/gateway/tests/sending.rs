@@ -1,7 +1,5 @@
 //! Combining requests into calls, and retries.
 
-use bazaar_protocol::limits::BATCH_TRADES_MAX;
-
 use super::*;
 
 #[test]
@@ -71,29 +69,6 @@ fn trades_that_arrive_together_share_a_call() {
     let mut harness = Harness::with_leader();
     harness.submit(vec![one_trade("a"), one_trade("b")]);
     assert_eq!(harness.keys(0), ["a", "b"]);
-}
-
-#[test]
-fn a_batch_is_not_split() {
-    let mut harness = Harness::new();
-    let half = |key: &str| Work::Trades(vec![trade(key); BATCH_TRADES_MAX / 2 + 1]);
-    let ids = harness.submit(vec![half("a"), half("b"), one_trade("c")]);
-    harness.finds_leader(3, 5);
-    assert_eq!(harness.keys(0).len(), BATCH_TRADES_MAX / 2 + 1);
-    assert_eq!(harness.keys(1).len(), BATCH_TRADES_MAX / 2 + 2);
-    harness.call_succeeds();
-    let Ok(Answer::Trades(decisions)) = harness.answer_of(ids[0]) else { panic!("no batch") };
-    assert_eq!(decisions.len(), BATCH_TRADES_MAX / 2 + 1);
-    assert_eq!(decisions[1], accepted(2));
-    harness.call_succeeds();
-    assert_eq!(harness.answer_of(ids[2]), &Ok(Answer::Trades(vec![accepted(BATCH_TRADES_MAX as u64 / 2 + 2)])));
-}
-
-#[test]
-fn the_largest_batch_fits_into_one_call() {
-    let mut harness = Harness::with_leader();
-    harness.submit(vec![Work::Trades(vec![trade("a"); BATCH_TRADES_MAX])]);
-    assert_eq!(harness.keys(0).len(), BATCH_TRADES_MAX);
 }
 
 #[test]

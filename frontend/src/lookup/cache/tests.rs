@@ -158,13 +158,43 @@ fn a_shorter_renewal_does_not_shorten_a_lease() {
     assert_eq!(cache.leased_until(at(500)), Some(at(LEASE_MS)));
 }
 
+/// A cache with a lease that is full with `size` stocks, and their names.
+fn full(size: usize) -> (Cache, Vec<StockName>) {
+    let mut cache = Cache::new(size);
+    renew(&mut cache, 0, LEASE_MS, 1);
+    let names: Vec<StockName> = (0..size).map(|number| name(&format!("S{number}"))).collect();
+    names.iter().for_each(|name| fill(&mut cache, name.as_str()));
+    assert_eq!(cache.len(), size);
+    (cache, names)
+}
+
 #[test]
-fn an_invalidation_drops_the_named_stocks_or_all() {
+fn an_invalidation_drops_every_named_stock_although_only_some_are_prefetched() {
+    for count in [1, PREFETCHES_MAX, PREFETCHES_MAX + 1, 2 * PREFETCHES_MAX + 1, STOCKS_MAX - 1] {
+        let (mut cache, mut changed) = full(count + 1);
+        let unchanged = changed.pop().unwrap();
+        let prefetch = cache.invalidate(&InvalidatedStocks::Named(changed.clone()));
+        assert_eq!((cache.len(), cache.names().next()), (1, Some(unchanged)), "{count} names");
+        assert_eq!(prefetch, changed[..count.min(PREFETCHES_MAX)]);
+        assert!(changed.iter().all(|name| cache.lookup(name, at(2)) == Lookup::Miss));
+    }
+}
+
+#[test]
+fn a_cached_stock_is_dropped_and_prefetched_even_after_many_names_that_are_not_cached() {
     let mut cache = leased(&["A", "B"]);
-    invalidate(&mut cache, "A");
+    let evicted = (0..=PREFETCHES_MAX).map(|number| name(&format!("S{number}")));
+    assert_eq!(cache.invalidate(&InvalidatedStocks::Named(evicted.chain([name("A")]).collect())), [name("A")]);
     assert_eq!(names(&cache), [name("B")]);
-    cache.invalidate(&InvalidatedStocks::All);
-    assert_eq!(names(&cache), []);
+}
+
+#[test]
+fn an_invalidation_of_all_stocks_and_the_end_of_the_link_empty_a_large_cache() {
+    let (mut cache, _) = full(2 * PREFETCHES_MAX + 1);
+    let mut disconnected = cache.clone();
+    disconnected.disconnect();
+    assert_eq!(cache.invalidate(&InvalidatedStocks::All), []);
+    assert_eq!((names(&cache), names(&disconnected)), (Vec::new(), Vec::new()));
 }
 
 #[test]
