@@ -1,12 +1,13 @@
 //! Malformed requests get a 4xx error and execute no trade.
 
+use bazaar_protocol::limits::{BASKET_BODY_BYTES_MAX, BATCH_BODY_BYTES_MAX, TRADE_BODY_BYTES_MAX};
 use bazaar_test_support::wait::WAIT_MAX;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::fakes::{Bazaar, bazaar, send};
+use crate::fakes::{BAD_KEY, BAD_NAME, BAD_QUANTITY, Bazaar, NO_PATH, NOT_A_NUMBER, bazaar, send};
 
 fn with_quantity(quantity: &str) -> Vec<u8> {
     format!(r#"{{"name":"GameStart","type":"buy","quantity":{quantity}}}"#).into_bytes()
@@ -16,43 +17,49 @@ fn with_name(name: &str) -> Vec<u8> {
     format!(r#"{{"name":{name},"type":"buy","quantity":1}}"#).into_bytes()
 }
 
-/// Bodies that `POST /orders` rejects with 400.
-fn bad_bodies() -> Vec<Vec<u8>> {
-    let quantities = ["0", "-1", "1.5", "\"5\"", "1e3", "null", "9223372036854775808", "18446744073709551616", "[1]"];
+/// Bodies that `POST /orders` rejects with 400, each with the reason.
+fn bad_bodies() -> Vec<(Vec<u8>, &'static str)> {
+    const NO_OBJECT: &str = "request body is not a JSON object";
     let long = format!("\"{}\"", "x".repeat(10_000));
-    let names = ["\"\"", &long, "\"../x\"", "\"\\u0000\"", "\"a\\r\\nb\"", "\"\u{202e}x\"", "null", "7"];
-    let others: [&[u8]; 14] = [
-        b"",
-        b"{",
-        b"null",
-        b"[]",
-        br#"["GameStart","buy",1]"#,
-        br#"{"name":"GameStart","type":"buy"}"#,
-        br#"{"name":"GameStart","type":"take","quantity":1}"#,
-        br#"{"name":"GameStart","type":"buy","quantity":1,"quantity":1}"#,
-        br#"{"name":"GameStart","type":"buy","quantity":1,"more":1}"#,
-        br#"{"name":"GameStart","type":"buy","quantity":1} x"#,
-        br#"{"name":"GameStart","type":"buy","quantity":1"#,
-        b"\xef\xbb\xbf{\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":1}",
-        b"{\"name\":\"Game\xff\",\"type\":\"buy\",\"quantity\":1}",
-        br#"{"stock_name":"GameStart","stock_name":"GameStart","trade_type":"buy","quantity":1}"#,
+    let mut bodies = Vec::new();
+    bodies.extend(["0", "9223372036854775808"].map(|quantity| (with_quantity(quantity), BAD_QUANTITY)));
+    let not_numbers = ["-1", "1.5", "\"5\"", "1e3", "null", "18446744073709551616", "[1]"];
+    bodies.extend(not_numbers.map(|quantity| (with_quantity(quantity), NOT_A_NUMBER)));
+    bodies.extend(
+        ["\"\"", &long, "\"\\u0000\"", "\"a\\r\\nb\"", "\"\u{202e}x\""].map(|name| (with_name(name), BAD_NAME)),
+    );
+    bodies.extend(["null", "7"].map(|name| (with_name(name), "expected a string")));
+    bodies.push((with_name("\"../x\""), "stock name must not contain '../'"));
+    let others: [(&[u8], &str); 14] = [
+        (b"", NO_OBJECT),
+        (b"{", "EOF while parsing"),
+        (b"null", NO_OBJECT),
+        (b"[]", NO_OBJECT),
+        (br#"["GameStart","buy",1]"#, NO_OBJECT),
+        (br#"{"name":"GameStart","type":"buy"}"#, "missing field `quantity`"),
+        (br#"{"name":"GameStart","type":"take","quantity":1}"#, "expected `buy` or `sell`"),
+        (br#"{"name":"GameStart","type":"buy","quantity":1,"quantity":1}"#, "duplicate field `quantity`"),
+        (br#"{"name":"GameStart","type":"buy","quantity":1,"more":1}"#, "unknown field `more`"),
+        (br#"{"name":"GameStart","type":"buy","quantity":1} x"#, "trailing characters"),
+        (br#"{"name":"GameStart","type":"buy","quantity":1"#, "EOF while parsing"),
+        (b"\xef\xbb\xbf{\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":1}", NO_OBJECT),
+        (b"{\"name\":\"Game\xff\",\"type\":\"buy\",\"quantity\":1}", "invalid unicode"),
+        (br#"{"stock_name":"GameStart","stock_name":"GameStart","trade_type":"buy","quantity":1}"#, "`stock_name`"),
     ];
-    let mut bodies: Vec<Vec<u8>> = quantities.iter().map(|quantity| with_quantity(quantity)).collect();
-    bodies.extend(names.iter().map(|name| with_name(name)));
-    bodies.extend(others.iter().map(|body| body.to_vec()));
+    bodies.extend(others.map(|(body, reason)| (body.to_vec(), reason)));
     // The deepest nesting that fits into a body.
-    bodies.push("[".repeat(16_000).into_bytes());
-    bodies.push("{\"a\":".repeat(3_000).into_bytes());
+    bodies.push(("[".repeat(16_000).into_bytes(), NO_OBJECT));
+    bodies.push(("{\"a\":".repeat(3_000).into_bytes(), "unknown field `a`"));
     bodies
 }
 
 #[tokio::test]
 async fn a_malformed_trade_is_400_and_carries_its_key() {
     let bazaar = bazaar().await;
-    for body in bad_bodies() {
+    for (body, reason) in bad_bodies() {
         let shown = String::from_utf8_lossy(&body).into_owned();
         let answer = bazaar.post("/orders", body).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{shown:.80}");
+        answer.assert_invalid(reason);
         assert_eq!(answer.json()["error"]["outcome"], "not_applied", "{shown:.80}");
         assert!(!answer.header("idempotency-key").is_empty(), "{shown:.80}");
     }
@@ -65,7 +72,10 @@ async fn an_error_quotes_only_a_little_of_a_long_value() {
     let body = format!(r#"{{"quantity":"{}"}}"#, "\u{7f}".repeat(16_000));
     let head = format!("POST /orders HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}", body.len());
     let response = raw(&bazaar, format!("{head}\r\nContent-Type: application/json\r\n\r\n{body}").as_bytes()).await;
-    assert!(response.starts_with("HTTP/1.1 400") && response.contains("at line 1"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 400") && response.contains(NOT_A_NUMBER) && response.contains("at line 1"),
+        "{response}"
+    );
     assert!(response.len() < 2_000, "{} bytes", response.len());
 }
 
@@ -75,11 +85,11 @@ async fn a_malformed_key_is_400() {
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
     for key in [&b""[..], &[b'x'; 256], b"t\xc3\xa4st", b"a\tb"] {
         let answer = send(bazaar.post_to("/orders").header("idempotency-key", key).body(body)).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"));
+        answer.assert_invalid(BAD_KEY);
         assert_eq!(answer.header("idempotency-key"), "");
     }
     let request = bazaar.post_to("/orders").header("idempotency-key", "a").header("idempotency-key", "b");
-    assert_eq!(send(request.body(body)).await.status, 400);
+    send(request.body(body)).await.assert_invalid("more than one Idempotency-Key header");
     assert_eq!(bazaar.post_keyed(&"x".repeat(255), body).await.status, 200);
 }
 
@@ -88,14 +98,15 @@ async fn other_media_types_and_encodings_are_415() {
     let bazaar = bazaar().await;
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
     for path in ["/orders", "/orders/batch"] {
-        let text = send(bazaar.post_to(path).header("content-type", "text/plain").body(body)).await;
-        assert_eq!((text.status, text.kind().as_str()), (415, "unsupported_media_type"));
-        let json = bazaar.post_to(path).header("content-type", "application/json");
-        assert_eq!(send(json.header("content-encoding", "gzip").body(body)).await.status, 415);
-        let two_types = bazaar.post_to(path).header("content-type", "application/json");
-        assert_eq!(send(two_types.header("content-type", "text/plain").body(body)).await.status, 415);
-        let two_encodings = bazaar.post_to(path).header("content-encoding", "identity");
-        assert_eq!(send(two_encodings.header("content-encoding", "gzip").body(body)).await.status, 415);
+        for (first, second, reason) in [
+            (("content-type", "text/plain"), ("accept", "*/*"), "as application/json"),
+            (("content-type", "application/json"), ("content-type", "text/plain"), "as application/json"),
+            (("content-type", "application/json"), ("content-encoding", "gzip"), "uncompressed"),
+            (("content-encoding", "identity"), ("content-encoding", "gzip"), "uncompressed"),
+        ] {
+            let request = bazaar.post_to(path).header(first.0, first.1).header(second.0, second.1);
+            send(request.body(body)).await.assert_error(415, "unsupported_media_type", reason);
+        }
     }
     let charset = bazaar.post_to("/orders").header("content-type", "application/json; charset=utf-8");
     assert_eq!(send(charset.body(body)).await.status, 200);
@@ -104,10 +115,20 @@ async fn other_media_types_and_encodings_are_415() {
 #[tokio::test]
 async fn a_body_over_its_limit_is_413() {
     let bazaar = bazaar().await;
-    for (path, limit) in [("/orders", 16 * 1024), ("/order", 16 * 1024), ("/orders/batch", 4 * 1024 * 1024)] {
+    for (path, limit) in [
+        ("/orders", TRADE_BODY_BYTES_MAX),
+        ("/order", TRADE_BODY_BYTES_MAX),
+        ("/orders/1/returns", TRADE_BODY_BYTES_MAX),
+        ("/orders/batch", BATCH_BODY_BYTES_MAX),
+        ("/baskets", BASKET_BODY_BYTES_MAX),
+        ("/baskets/1/change", BASKET_BODY_BYTES_MAX),
+        ("/baskets/1/returns", BASKET_BODY_BYTES_MAX),
+        ("/baskets/1/confirm", TRADE_BODY_BYTES_MAX),
+        ("/baskets/1/cancel", TRADE_BODY_BYTES_MAX),
+    ] {
         let media = if path == "/order" { "application/x-www-form-urlencoded" } else { "application/json" };
         let answer = send(bazaar.post_to(path).header("content-type", media).body(vec![b' '; limit + 1])).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (413, "payload_too_large"), "{path}");
+        answer.assert_error(413, "payload_too_large", &format!("larger than {limit} bytes"));
     }
 }
 
@@ -115,38 +136,40 @@ async fn a_body_over_its_limit_is_413() {
 async fn unknown_paths_and_methods_are_4xx() {
     let bazaar = bazaar().await;
     let long = "x".repeat(10_000);
-    let cases = [
-        ("/stocks/..%2Fx", 400),
-        ("/stocks/%00", 400),
-        ("/stocks/a%0D%0Ab", 400),
-        ("/stocks/%E2%80%AEx", 400),
-        ("/stocks/%FF", 400),
-        ("/stocks/a/b", 404),
-        (&format!("/stocks/{long}"), 400),
-        ("/lookup?stock=%FF", 400),
-        ("/orders?order_no=", 400),
-        ("/orders?after=1&after=2", 400),
-        ("/nowhere", 404),
-        ("/orders/1/2", 404),
-        ("/orders/batch", 405),
-    ];
-    for (path, status) in cases {
-        let answer = bazaar.get(path).await;
-        assert_eq!((answer.status, answer.kind().is_empty()), (status, false), "{path:.80}");
+    for (path, reason) in [
+        ("/stocks/..%2Fx", "stock name must not contain '../'"),
+        ("/stocks/%00", BAD_NAME),
+        ("/stocks/a%0D%0Ab", BAD_NAME),
+        ("/stocks/%E2%80%AEx", BAD_NAME),
+        ("/stocks/%FF", "invalid path"),
+        (&format!("/stocks/{long}"), BAD_NAME),
+        ("/lookup?stock=%FF", BAD_NAME),
+        ("/orders?order_no=", "invalid order number ''"),
+        ("/orders?after=1&after=2", "duplicate field `after`"),
+    ] {
+        bazaar.get(path).await.assert_invalid(reason);
     }
-    let wrong = send(bazaar.client.delete(format!("http://{}/orders", bazaar.public))).await;
-    assert_eq!((wrong.status, wrong.kind().as_str()), (405, "method_not_allowed"));
+    bazaar.get("/stocks/a/b").await.assert_error(404, "stock_not_found", "stock not found");
+    for path in ["/nowhere", "/orders/1/2"] {
+        bazaar.get(path).await.assert_error(404, "not_found", NO_PATH);
+    }
+    let delete = send(bazaar.client.delete(format!("http://{}/orders", bazaar.public))).await;
+    for wrong in [bazaar.get("/orders/batch").await, delete] {
+        wrong.assert_error(405, "method_not_allowed", "method not allowed");
+    }
 }
 
-/// Sends raw bytes, and reads the response's header or until the connection is closed.
+/// Sends raw bytes, and reads one response, or until the connection is closed.
 async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     // The frontend may close before it has read everything.
     let _ = stream.write_all(bytes).await;
     let mut answer = Vec::new();
+    let has_no_body = |head: &[u8]| String::from_utf8_lossy(head).contains("content-length: 0\r\n");
     let read = async {
         let mut part = [0; 4_096];
-        while !answer.windows(4).any(|four| four == b"\r\n\r\n") {
+        // A response without a body ends with its header, and the JSON of an error with a newline.
+        while !(answer.ends_with(b"}\n") || (answer.ends_with(b"\r\n\r\n") && has_no_body(&answer))) {
             match stream.read(&mut part).await {
                 Ok(0) | Err(_) => break,
                 Ok(length) => answer.extend_from_slice(&part[..length]),
@@ -163,20 +186,25 @@ async fn invalid_http_requests_are_rejected_and_execute_no_trade() {
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
     let length = body.len();
     let head = "POST /orders HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n";
-    let many = format!("GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "x".repeat(500_000));
+    let long_header = format!("GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "x".repeat(17_000));
+    // The HTTP library answers some of these itself, without a body.
     let cases = [
-        format!("{head}content-length: {length}\r\ncontent-length: 3\r\n\r\n{body}"),
-        format!("{head}content-length: -1\r\n\r\n{body}"),
-        format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n{body}\r\n0\r\n\r\n"),
-        format!("POST /orders HTTP/1.1\r\ncontent-length: {length}\r\n\r\n{body}"),
-        format!("{head}host: y\r\ncontent-length: {length}\r\n\r\n{body}"),
-        format!("{head}transfer-encoding: gzip, chunked\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n"),
-        "NONSENSE\r\n\r\n".to_owned(),
-        many,
+        (format!("{head}content-length: {length}\r\ncontent-length: 3\r\n\r\n{body}"), 400, "content-length: 0"),
+        (format!("{head}content-length: -1\r\n\r\n{body}"), 400, "content-length: 0"),
+        (format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n{body}\r\n0\r\n\r\n"), 400, "cannot read the request"),
+        (format!("POST /orders HTTP/1.1\r\ncontent-length: {length}\r\n\r\n{body}"), 400, "missing Host header"),
+        (format!("{head}host: y\r\ncontent-length: {length}\r\n\r\n{body}"), 400, "duplicate Host header"),
+        (
+            format!("{head}transfer-encoding: gzip, chunked\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n"),
+            400,
+            "unsupported Transfer-Encoding",
+        ),
+        ("NONSENSE\r\n\r\n".to_owned(), 400, "content-length: 0"),
+        (long_header, 431, "content-length: 0"),
     ];
-    for case in cases {
+    for (case, status, reason) in cases {
         let answer = raw(&bazaar, case.as_bytes()).await;
-        assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{case:.120}: {answer}");
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")) && answer.contains(reason), "{case:.120}: {answer}");
     }
     assert!(bazaar.shared.world().requests.is_empty());
     assert_eq!(bazaar.post("/orders", body).await.status, 200);

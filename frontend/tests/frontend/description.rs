@@ -88,7 +88,7 @@ async fn the_docs_page_loads_nothing_from_other_hosts() {
     }
     let start = bazaar.get("/docs/swagger-initializer.js").await;
     assert!(start.text.contains("/openapi.json"), "{}", start.text);
-    assert_eq!(bazaar.get("/docs/nothing").await.status, 404);
+    bazaar.get("/docs/nothing").await.assert_error(404, "not_found", "file not found: /docs/nothing");
 }
 
 #[tokio::test]

@@ -6,13 +6,13 @@ use bazaar_frontend::Options;
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     task::JoinSet,
 };
 
 use crate::{
-    fakes::{Bazaar, bazaar, bazaar_of, bazaar_with},
+    fakes::{Bazaar, QUEUE_IS_FULL, bazaar, bazaar_of, bazaar_with},
     tokens::guarded_of,
 };
 
@@ -32,13 +32,18 @@ async fn status(request: RequestBuilder) -> u16 {
     request.timeout(TIMEOUT).send().await.unwrap().status().as_u16()
 }
 
+async fn text(request: RequestBuilder) -> String {
+    request.timeout(TIMEOUT).send().await.unwrap().text().await.unwrap()
+}
+
 /// Sends more requests than the queue of 64 places takes, while the leader takes none. Then `other` must
 /// get a place, and the frontend must be ready.
 async fn floods_the_queue(greedy: impl Fn(&Bazaar) -> RequestBuilder, other: Client) {
     let bazaar = bazaar_with("queued_trades_max = 64\ntrade_deadline_ms = 60000").await;
     bazaar.shared.world().is_overloaded = true;
-    let mut flood: JoinSet<u16> = (0..70).map(|_| status(greedy(&bazaar))).collect();
-    assert_eq!(flood.join_next().await.unwrap().unwrap(), 503);
+    let mut flood: JoinSet<String> = (0..70).map(|_| text(greedy(&bazaar))).collect();
+    let refusal = flood.join_next().await.unwrap().unwrap();
+    assert!(refusal.contains(QUEUE_IS_FULL), "{refusal}");
     for path in ["/readyz", "/leader"] {
         assert_eq!(bazaar.get(path).await.status, 200, "{path}");
     }
@@ -83,18 +88,24 @@ async fn unfinished_batches_take_only_their_share_of_the_memory() {
         assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {expected}"));
         open.push(stream);
     }
+    let mut refusal = Vec::new();
+    BufReader::new(open.last_mut().unwrap()).read_until(b'}', &mut refusal).await.unwrap();
+    let refusal = String::from_utf8_lossy(&refusal);
+    assert!(refusal.contains("too many large requests are in progress"), "{refusal}");
     assert_eq!(status(bazaar.post_to("/orders/batch").json(&batch("small", 10))).await, 200);
     let large = other_client().post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("large", 8_192));
     assert_eq!(status(large).await, 200);
 }
 
-/// Opens streams until one is rejected. Then `other` must get one.
-async fn takes_all_streams(greedy: impl Fn() -> RequestBuilder, other: RequestBuilder) {
+/// Opens streams until one is rejected for `reason`. Then `other` must get one.
+async fn takes_all_streams(greedy: impl Fn() -> RequestBuilder, other: RequestBuilder, reason: &str) {
     let mut open = Vec::new();
     for _ in 0..9 {
         open.push(greedy().send().await.unwrap());
     }
     assert_eq!((open[0].status().as_u16(), open[8].status().as_u16()), (200, 503));
+    let refusal = open.pop().unwrap().text().await.unwrap();
+    assert!(refusal.contains(reason), "{refusal}");
     assert_eq!(status(other).await, 200);
 }
 
@@ -103,10 +114,12 @@ async fn streams_are_shared_between_addresses_and_between_tokens() {
     let options = || Options { streams_max: 8, pages_max: 8, ..Options::default() };
     let open = bazaar_of(options(), "").await;
     let (guarded, _dir) = guarded_of(options(), "").await;
-    for path in ["/orders/stream", "/ui/events"] {
+    for (path, reason) in
+        [("/orders/stream", "too many open order streams"), ("/ui/events", "too many open dashboards")]
+    {
         let url = format!("http://{}{path}", open.public);
-        takes_all_streams(|| open.client.get(&url), other_client().get(&url)).await;
+        takes_all_streams(|| open.client.get(&url), other_client().get(&url), reason).await;
         let with = |token| guarded.client.get(format!("http://{}{path}", guarded.public)).bearer_auth(token);
-        takes_all_streams(|| with("till"), with("shop")).await;
+        takes_all_streams(|| with("till"), with("shop"), reason).await;
     }
 }

@@ -3,7 +3,7 @@
 use bazaar_test_support::wait_until;
 use serde_json::json;
 
-use crate::fakes::{bazaar, bazaar_with, send, start};
+use crate::fakes::{BAD_NAME, NO_PATH, bazaar, bazaar_with, send, start};
 
 #[tokio::test]
 async fn an_operator_can_drop_a_stock() {
@@ -12,16 +12,16 @@ async fn an_operator_can_drop_a_stock() {
     let drop = |name: &str| send(bazaar.client.post(format!("http://{}/invalidation/{name}", bazaar.internal)));
     assert_eq!(drop("GameStart").await.json(), json!({"data": {"name": "GameStart", "dropped": true}}));
     assert_eq!(drop("GameStart").await.json(), json!({"data": {"name": "GameStart", "dropped": false}}));
-    assert_eq!(drop("no%23name").await.status, 400);
+    drop("no%23name").await.assert_invalid(BAD_NAME);
 }
 
 #[tokio::test]
 async fn internal_and_admin_paths_are_not_public() {
     let bazaar = bazaar().await;
     for path in ["/metrics", "/rm?stock_name=GameStart", "/invalidation", "/admin/raft", "/health", "/link"] {
-        assert_eq!(bazaar.get(path).await.status, 404, "{path}");
+        bazaar.get(path).await.assert_error(404, "not_found", NO_PATH);
     }
-    assert_eq!(bazaar.post("/invalidation/GameStart", "").await.status, 404);
+    bazaar.post("/invalidation/GameStart", "").await.assert_error(404, "not_found", NO_PATH);
 }
 
 #[tokio::test]

@@ -1,9 +1,16 @@
 //! Legacy request forms. Their answers are compared literally.
 
-use crate::fakes::{Answer, Bazaar, bazaar, send};
+use crate::fakes::{Answer, BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, bazaar, send};
 
 fn plain(answer: &Answer) -> (u16, &str) {
     (answer.status, answer.text.as_str())
+}
+
+/// Checks that a trade has failed in the legacy form, with a message that contains `reason`.
+#[track_caller]
+fn assert_failed(answer: &Answer, status: u16, reason: &str) {
+    assert_eq!((answer.status, answer.json()["order_no"].as_i64()), (status, Some(-1)), "{}", answer.text);
+    assert!(answer.json()["message"].as_str().unwrap().contains(reason), "{}", answer.text);
 }
 
 #[tokio::test]
@@ -19,9 +26,10 @@ async fn a_flat_stock() {
     assert_eq!((found.header("x-cache"), found.header("etag")), ("miss", "\"1@bazaar-1\""), "the headers of a lookup");
     let stale = bazaar.get("/stocks?stock_name=GameStart&consistency=stale").await;
     assert_eq!((plain(&stale), stale.header("x-consistency")), ((200, expected), "stale"));
-    assert_eq!(bazaar.get("/stocks?stock_name=GameStart&consistency=any").await.status, 400);
+    bazaar.get("/stocks?stock_name=GameStart&consistency=any").await.assert_invalid("expected 'stale', got 'any'");
     let missing = bazaar.get("/stocks?stock_name=Nobody&consistency=stale").await;
-    assert_eq!((missing.status, missing.header("x-consistency")), (404, "stale"));
+    assert_eq!(plain(&missing), (404, r#"{"error":{"code":404,"message":"Stock not found"}}"#));
+    assert_eq!(missing.header("x-consistency"), "stale");
 }
 
 #[tokio::test]
@@ -32,7 +40,7 @@ async fn a_legacy_lookup_returns_the_same_as_the_current_one() {
     assert_eq!((plain(&legacy), legacy.header("etag")), (plain(&current), current.header("etag")));
     let missing = bazaar.get("/lookup?stock=Nobody").await;
     assert_eq!((missing.status, missing.json()["error"]["message"].as_str()), (404, Some("stock not found")));
-    assert_eq!(bazaar.get("/lookup").await.status, 400);
+    bazaar.get("/lookup").await.assert_invalid("missing field `stock`");
     let stale = bazaar.get("/lookup?stock=GameStart&consistency=stale").await;
     assert_eq!(stale.header("x-consistency"), "stale");
 }
@@ -62,7 +70,8 @@ async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_s
         }
     }
     let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"Buy","quantity":1}"#).await;
-    assert_eq!(current.status, 400, "the current form has one spelling");
+    // The current form has one spelling.
+    current.assert_invalid("expected `buy` or `sell`, got Buy");
 }
 
 #[tokio::test]
@@ -76,12 +85,12 @@ async fn a_failed_trade_with_the_legacy_fields() {
     let poor = bazaar.post("/orders", trade("MenhirCo", "1")).await;
     assert_eq!((poor.status, poor.json()), (409, serde_json::json!({"order_no": -1, "message": "Trade failed!"})));
     let malformed = bazaar.post("/orders", trade("GameStart", "0")).await;
-    assert_eq!((malformed.status, malformed.json()["order_no"].as_i64()), (400, Some(-1)));
+    assert_failed(&malformed, 400, BAD_QUANTITY);
     let impatient = bazaar.impatient_frontend().await;
     impatient.lose_leader().await;
     let late = impatient.post("/orders", trade("GameStart", "1")).await;
-    assert_eq!((late.status, late.header("retry-after")), (503, "1"));
-    assert_eq!(late.json()["order_no"], -1);
+    assert_failed(&late, 503, NO_LEADER);
+    assert_eq!(late.header("retry-after"), "1");
 }
 
 #[tokio::test]
@@ -90,12 +99,14 @@ async fn only_the_legacy_form_takes_a_quantity_in_quotes() {
     let legacy = |quantity| format!(r#"{{"stock_name":"GameStart","trade_type":"buy","quantity":"{quantity}"}}"#);
     assert_eq!(plain(&bazaar.post("/orders", legacy("3")).await), (200, r#"{"order_no":1}"#));
     assert_eq!(bazaar.get("/orders?order_no=1").await.json()["data"]["quantity"], 3);
-    for quantity in ["", "0", "-1", "1.5", "three", "1000000001"] {
-        let answer = bazaar.post("/orders", legacy(quantity)).await;
-        assert_eq!((answer.status, answer.json()["order_no"].as_i64()), (400, Some(-1)), "{quantity}");
+    for (quantities, reason) in [(&["", "-1", "1.5", "three"][..], NOT_A_NUMBER), (&["0", "1000000001"], BAD_QUANTITY)]
+    {
+        for &quantity in quantities {
+            assert_failed(&bazaar.post("/orders", legacy(quantity)).await, 400, reason);
+        }
     }
     let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"buy","quantity":"3"}"#).await;
-    assert_eq!((current.status, current.kind().as_str()), (400, "invalid_request"));
+    current.assert_invalid(NOT_A_NUMBER);
 }
 
 #[tokio::test]
@@ -123,12 +134,15 @@ async fn a_trade_as_a_form() {
         (200, Some(1), Some(2))
     );
     assert!(!answer.header("idempotency-key").is_empty());
-    for body in ["", "name=GameStart", "name=GameStart&quantity=0&order_type=buy", "name=a&quantity=1&order_type=take"]
-    {
-        let answer = form(&bazaar, body).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{body}");
+    for (body, reason) in [
+        ("", "missing field `name`"),
+        ("name=GameStart", "missing field `quantity`"),
+        ("name=GameStart&quantity=0&order_type=buy", BAD_QUANTITY),
+        ("name=a&quantity=1&order_type=take", "trade type must be 'buy' or 'sell'"),
+    ] {
+        form(&bazaar, body).await.assert_invalid(reason);
     }
-    assert_eq!(bazaar.post("/order", "{}").await.status, 415);
+    bazaar.post("/order", "{}").await.assert_error(415, "unsupported_media_type", "x-www-form-urlencoded");
 }
 
 #[tokio::test]
@@ -142,7 +156,7 @@ async fn an_order_by_the_legacy_parameters() {
     assert_eq!(plain(&missing), (404, r#"{"error":{"code":404,"message":"order not found"}}"#));
     let other = bazaar.get("/order?order_number=1").await;
     assert_eq!(plain(&other), plain(&bazaar.get("/orders/1").await));
-    assert_eq!(bazaar.get("/order?order_number=x").await.status, 400);
+    bazaar.get("/order?order_number=x").await.assert_invalid("invalid order number 'x'");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests the frontend over HTTP, with a fake catalog and fake order replicas.
 
 mod bad_input;
+mod baskets;
 mod description;
 mod fairness;
 mod fakes;
@@ -8,6 +9,8 @@ mod internal;
 mod legacy_forms;
 mod orders;
 mod outcomes;
+mod pages;
+mod permissions;
 mod restores;
 mod slow;
 mod stocks;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::fakes::{Bazaar, bazaar};
+use crate::fakes::{BAD_KEY, BAD_NAME, Bazaar, bazaar};
 
 async fn with_orders(count: usize) -> Bazaar {
     let bazaar = bazaar().await;
@@ -32,7 +32,7 @@ async fn unknown_numbers_are_404_and_other_texts_are_400() {
     }
     for text in ["abc", "-1", "1.5", "1e3", "%00", "%20", "%FF", "by-key"] {
         let answer = bazaar.get(&format!("/orders/{text}")).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{text}");
+        answer.assert_invalid(if text == "%FF" { "invalid path" } else { "invalid order number" });
     }
 }
 
@@ -48,28 +48,24 @@ async fn the_last_page_has_no_next_after() {
     assert_eq!(first.header("x-log-index"), bazaar.shared.world().log_index.to_string());
     let second = bazaar.get("/orders?after=2&limit=2").await;
     assert_eq!((numbers(&second), second.json()["next_after"].clone()), (vec![3], json!(null)));
-    for query in ["limit=0", "limit=1001", "limit=x", "after=-1", "after=18446744073709551616"] {
-        let answer = bazaar.get(&format!("/orders?{query}")).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{query}");
+    for (query, reason) in [
+        ("limit=x", "limit: expected a whole number"),
+        ("after=-1", "after: expected a whole number"),
+        ("after=18446744073709551616", "after: number too large"),
+    ] {
+        bazaar.get(&format!("/orders?{query}")).await.assert_invalid(reason);
     }
 }
 
 #[tokio::test]
-async fn the_orders_of_one_stock_can_be_read_page_by_page() {
-    let bazaar = with_orders(3).await;
-    bazaar.post("/orders", r#"{"name":"GameStart","type":"buy","quantity":1}"#).await;
-    bazaar.post("/orders", r#"{"name":"BoarCo","type":"buy","quantity":1}"#).await;
-    let mut after = json!(0);
-    let mut numbers = Vec::new();
-    while !after.is_null() {
-        let page = bazaar.get(&format!("/orders?name=BoarCo&limit=2&after={after}")).await.json();
-        numbers.extend(page["data"].as_array().unwrap().iter().map(|order| order["number"].as_u64().unwrap()));
-        after = page["next_after"].clone();
-    }
-    assert_eq!(numbers, [1, 2, 3, 5]);
-    for query in ["name=no%23name", "nmae=BoarCo", "stock_name=BoarCo"] {
-        let answer = bazaar.get(&format!("/orders?{query}")).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{query}");
+async fn an_invalid_or_misspelt_filter_is_400() {
+    let bazaar = bazaar().await;
+    for (query, reason) in [
+        ("name=no%23name", BAD_NAME),
+        ("nmae=BoarCo", "unknown query parameter 'nmae'"),
+        ("stock_name=BoarCo", "unknown query parameter 'stock_name'"),
+    ] {
+        bazaar.get(&format!("/orders?{query}")).await.assert_invalid(reason);
     }
 }
 
@@ -87,7 +83,7 @@ async fn a_key_returns_the_result_of_its_trade() {
     );
     let unknown = bazaar.get("/orders/by-key/nobody%2Fever").await;
     assert_eq!((unknown.status, unknown.kind().as_str()), (404, "key_not_found"));
-    assert_eq!(bazaar.get("/orders/by-key/%00").await.status, 400);
+    bazaar.get("/orders/by-key/%00").await.assert_invalid(BAD_KEY);
 }
 
 #[tokio::test]

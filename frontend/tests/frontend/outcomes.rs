@@ -4,7 +4,7 @@ use futures::future::join_all;
 use reqwest::RequestBuilder;
 
 use crate::{
-    fakes::{Bazaar, bazaar_with, send},
+    fakes::{Bazaar, NO_LEADER, OTHER_WEBSITE, UNKNOWN_TOKEN, bazaar_with, send},
     tokens::guarded,
 };
 
@@ -15,8 +15,14 @@ const BASKET: &str = r#"{"lines":[{"name":"GameStart","type":"buy","quantity":1}
 const FORM: &str = "application/x-www-form-urlencoded";
 const FIELDS: &str = "name=GameStart&order_type=buy&quantity=1";
 
-/// Sends each form with and without a key, and asks for both formats of errors.
-async fn check_outcomes(bazaar: &Bazaar, status: u16, query: &str, spoil: impl Fn(RequestBuilder) -> RequestBuilder) {
+/// Sends each form with and without a key, and asks for both formats of errors. Each must fail with `status`, and
+/// name `reason`.
+async fn check_outcomes(
+    bazaar: &Bazaar,
+    (status, reason): (u16, &str),
+    query: &str,
+    spoil: impl Fn(RequestBuilder) -> RequestBuilder,
+) {
     let mut checks = Vec::new();
     for (path, media_type, body, key, expected) in [
         ("/orders", JSON, TRADE, None, "not_applied"),
@@ -43,6 +49,7 @@ async fn check_outcomes(bazaar: &Bazaar, status: u16, query: &str, spoil: impl F
                 let answer = send(request).await;
                 let found = (answer.status, answer.json().pointer(field).cloned());
                 assert_eq!(found, (status, Some(expected.into())), "{path} with key {key:?}: {}", answer.text);
+                assert!(answer.text.contains(reason), "{path} with key {key:?}: {}", answer.text);
             });
         }
     }
@@ -52,24 +59,32 @@ async fn check_outcomes(bazaar: &Bazaar, status: u16, query: &str, spoil: impl F
 #[tokio::test]
 async fn an_invalid_request_says_nothing_about_its_key() {
     let bazaar = bazaar_with("").await;
-    check_outcomes(&bazaar, 400, "?typo=1", |request| request).await;
-    check_outcomes(&bazaar, 400, "", |request| request.body("{")).await;
-    check_outcomes(&bazaar, 400, "", |request| request.header("if-match", "x")).await;
-    check_outcomes(&bazaar, 400, "", |request| request.header("host", "a b")).await;
-    check_outcomes(&bazaar, 403, "", |request| request.header("origin", "null")).await;
-    check_outcomes(&bazaar, 415, "", |request| request.header("content-encoding", "gzip")).await;
+    check_outcomes(&bazaar, (400, "unknown query parameter 'typo'"), "?typo=1", |request| request).await;
+    check_outcomes(&bazaar, (400, "unknown field"), "", |request| request.body(r#"{"typo":1}"#)).await;
+    check_outcomes(&bazaar, (400, "If-Match"), "", |request| request.header("if-match", "x")).await;
+    check_outcomes(&bazaar, (400, "invalid Host header"), "", |request| request.header("host", "a b")).await;
+    check_outcomes(&bazaar, (403, OTHER_WEBSITE), "", |request| request.header("origin", "null")).await;
+    check_outcomes(&bazaar, (415, "unsupported content encoding"), "", |request| {
+        request.header("content-encoding", "gzip")
+    })
+    .await;
     let too_large = bazaar.post_to("/orders").header("idempotency-key", "k").body(" ".repeat(20_000));
     let two_keys = bazaar.post_to("/orders").header("idempotency-key", "k").header("idempotency-key", "k").body(TRADE);
-    for request in [too_large, two_keys] {
-        assert_eq!(send(request).await.json()["error"]["outcome"], "unknown");
+    for (request, status, kind, reason) in [
+        (too_large, 413, "payload_too_large", "request body is larger than"),
+        (two_keys, 400, "invalid_request", "more than one Idempotency-Key header"),
+    ] {
+        let answer = send(request).await;
+        answer.assert_error(status, kind, reason);
+        assert_eq!(answer.json()["error"]["outcome"], "unknown");
     }
 }
 
 #[tokio::test]
 async fn a_refused_token_says_nothing_about_the_key() {
     let (bazaar, _folder) = guarded("").await;
-    check_outcomes(&bazaar, 401, "", |request| request.bearer_auth("revoked")).await;
-    check_outcomes(&bazaar, 403, "", |request| request.bearer_auth("page")).await;
+    check_outcomes(&bazaar, (401, UNKNOWN_TOKEN), "", |request| request.bearer_auth("revoked")).await;
+    check_outcomes(&bazaar, (403, "lacks the scope 'trade'"), "", |request| request.bearer_auth("page")).await;
 }
 
 #[tokio::test]
@@ -82,7 +97,8 @@ async fn a_key_counts_wherever_the_client_may_have_put_it() {
         bazaar.post_to("/admin/stocks").body(restock.replace('}', r#","key":"k"}"#)),
     ] {
         let answer = send(request.bearer_auth("revoked")).await;
-        assert_eq!((answer.status, &answer.json()["error"]["outcome"]), (401, &"unknown".into()), "{}", answer.text);
+        answer.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
+        assert_eq!(answer.json()["error"]["outcome"], "unknown");
     }
 }
 
@@ -90,9 +106,13 @@ async fn a_key_counts_wherever_the_client_may_have_put_it() {
 async fn without_a_leader_nothing_is_known_about_a_key() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.lose_leader().await;
-    check_outcomes(&bazaar, 503, "", |request| request).await;
+    check_outcomes(&bazaar, (503, NO_LEADER), "", |request| request).await;
     let legacy = bazaar.post_keyed("k", r#"{"stock_name":"GameStart","trade_type":"buy","quantity":1}"#).await;
-    assert!(legacy.text.contains("with the same idempotency key"), "{}", legacy.text);
+    assert!(
+        legacy.text.contains(NO_LEADER) && legacy.text.contains("with the same idempotency key"),
+        "{}",
+        legacy.text
+    );
 }
 
 #[tokio::test]
@@ -100,5 +120,5 @@ async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.shared.world().lost_answers = usize::MAX;
     let answer = bazaar.post("/orders", TRADE).await;
-    assert!(answer.status == 504 && answer.text.contains(answer.header("idempotency-key")), "{}", answer.text);
+    answer.assert_error(504, "outcome_unknown", &format!("(Idempotency-Key: {})", answer.header("idempotency-key")));
 }

@@ -1,10 +1,12 @@
 //! Versions and order numbers from before a restore.
 
-use serde_json::json;
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use serde_json::{Value, json};
 
 use crate::fakes::{Answer, Bazaar, bazaar, bazaar_with, send};
 
 const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
+const RESTORED: &str = "the cluster was restored or replaced";
 
 async fn buy(bazaar: &Bazaar, key: &str, tag: &str) -> Answer {
     send(bazaar.post_to("/orders").header("idempotency-key", key).header("if-match", tag).body(TRADE)).await
@@ -23,8 +25,9 @@ async fn an_old_etag_makes_no_new_trade_but_repeats_one_from_the_backup() {
     let bazaar = bazaar.restore(1).await;
     for (key, tag, replayed) in [("a", old.as_str(), ""), ("a", &old, "true"), ("b", "\"2\"", "")] {
         let answer = buy(&bazaar, key, tag).await;
-        assert_eq!((answer.status, answer.header("idempotency-replayed")), (412, replayed), "{tag}");
-        assert!(answer.text.contains("restored") && answer.text.contains("not_applied"), "{}", answer.text);
+        answer.assert_error(412, "stock_changed", RESTORED);
+        assert_eq!(answer.header("idempotency-replayed"), replayed, "{tag}");
+        assert_eq!(answer.json()["error"]["outcome"], "not_applied");
     }
     let again = buy(&bazaar, "kept", &first_tag).await;
     assert_eq!((again.status, again.text), (200, first.text));
@@ -61,7 +64,8 @@ async fn a_waiting_trade_does_not_take_its_version_into_the_next_cluster() {
         }
         let bazaar = bazaar.restart().await;
         let answer = buy(&bazaar, "k", tag).await;
-        assert_eq!((answer.status, bazaar.shared.world().orders.len()), (412, 0), "{tag}");
+        answer.assert_error(412, "stock_changed", RESTORED);
+        assert_eq!(bazaar.shared.world().orders, [], "{tag}");
     }
 }
 
@@ -85,6 +89,37 @@ async fn versions_in_a_batch_must_name_the_restored_cluster() {
     }
 }
 
+/// The frontend looks up the keys of such a batch in many rounds.
+#[tokio::test]
+async fn every_old_version_in_the_largest_batch_is_rejected_unless_the_backup_has_its_trade() {
+    const KEPT_EVERY: usize = 101;
+    // The versions of the lost trades are right in the restored cluster too, so only the frontend can stop them.
+    let trade = |index: usize| {
+        let (name, version) =
+            if index.is_multiple_of(KEPT_EVERY) { ("BoarCo", index / KEPT_EVERY + 1) } else { ("GameStart", 1) };
+        json!({"key": format!("k{index}"), "name": name, "type": "sell", "quantity": 1, "stock_version": version})
+    };
+    let post = async |bazaar: &Bazaar, step: usize| {
+        let orders: Vec<Value> = (0..BATCH_TRADES_MAX).step_by(step).map(trade).collect();
+        let response = bazaar.post_to("/orders/batch").json(&json!({ "orders": orders })).send().await.unwrap();
+        response.json::<Value>().await.unwrap()["data"].as_array().unwrap().clone()
+    };
+    let bazaar = bazaar().await;
+    let kept = post(&bazaar, KEPT_EVERY).await;
+    let bazaar = bazaar.restore(kept.len()).await;
+    let results = post(&bazaar, 1).await;
+    assert_eq!(results.len(), BATCH_TRADES_MAX);
+    for (index, result) in results.iter().enumerate() {
+        if index.is_multiple_of(KEPT_EVERY) {
+            assert_eq!(result, &kept[index / KEPT_EVERY], "trade {index}");
+        } else {
+            let message = result["error"]["message"].as_str().unwrap_or_default();
+            assert!(message.contains(RESTORED), "trade {index}: {result}");
+        }
+    }
+    assert_eq!(bazaar.shared.world().orders.len(), kept.len());
+}
+
 #[tokio::test]
 async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
     let bazaar = bazaar().await;
@@ -101,7 +136,11 @@ async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
     ] {
         let url = format!("http://{}{path}", bazaar.public);
         let get = |cluster| send(bazaar.client.get(&url).header("x-cluster-id", cluster));
-        assert_eq!(get("bazaar-1").await.status, status, "{path}");
+        let old = get("bazaar-1").await;
+        assert_eq!(old.status, status, "{path}");
+        if status != 200 {
+            old.assert_error(status, "wrong_cluster", "belongs to cluster bazaar-1, but this is cluster restored-1");
+        }
         let own = get("restored-1").await;
         assert_eq!((own.status, own.header("x-cluster-id")), (200, "restored-1"), "{path}");
     }

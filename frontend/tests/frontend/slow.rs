@@ -26,7 +26,7 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
     let answered = async {
         let mut answer = Vec::new();
         let mut part = [0; 1_024];
-        while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
+        while !answer.contains(&b'}') {
             let count = answers.read(&mut part).await.unwrap();
             assert_ne!(count, 0, "closed without an answer");
             answer.extend_from_slice(&part[..count]);
@@ -34,7 +34,7 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
         String::from_utf8_lossy(&answer).into_owned()
     };
     let answer = tokio::time::timeout(TIMEOUT, answered).await.expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("request body arrives too slowly"), "{answer}");
     assert!(bazaar.shared.world().requests.is_empty());
 }
 

@@ -117,7 +117,7 @@ async fn stale_lookups_bypass_the_cache_and_are_marked() {
     let stale = bazaar.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!((stale.status, stale.header("x-consistency"), stale.text.as_str()), (200, "stale", GAME_START));
     let other = bazaar.get("/stocks/GameStart?consistency=strong").await;
-    assert_eq!((other.status, other.kind().as_str()), (400, "invalid_request"));
+    other.assert_invalid("consistency: expected 'stale', got 'strong'");
 }
 
 #[tokio::test]
@@ -163,12 +163,10 @@ async fn without_a_catalog_lookups_fail_as_catalog_unavailable() {
         tokio_util::sync::CancellationToken::new(),
     ));
     let answer = send(Caller::new().http().get(format!("http://{public}/stocks/GameStart"))).await;
-    assert_eq!(
-        (answer.status, answer.kind().as_str(), answer.header("retry-after")),
-        (503, "catalog_unavailable", "1")
-    );
+    answer.assert_error(503, "catalog_unavailable", "the request to the catalog failed (not connected)");
+    assert_eq!(answer.header("retry-after"), "1");
     let leader = send(Caller::new().http().get(format!("http://{public}/leader"))).await;
-    assert_eq!((leader.status, leader.kind().as_str()), (503, "no_quorum"));
+    leader.assert_error(503, "no_quorum", "0 of 1 replicas reachable");
 }
 
 #[tokio::test]

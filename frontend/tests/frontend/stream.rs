@@ -1,21 +1,25 @@
-//! `GET /orders/stream`
+//! `GET /orders/stream` and `GET /events/stream`
 
 use std::time::Duration;
 
 use bazaar_frontend::Options;
+use bazaar_protocol::{limits::PAGE_ORDERS_MAX, query::Query};
+use bazaar_shop::{AccountId, feed, filter::AccountFilter, limits::BASKET_LINES_MAX};
 use bazaar_test_support::{openapi, wait::WAIT_MAX, wait_until};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, options, send};
+use crate::fakes::{Bazaar, NO_LEADER, World, bazaar, bazaar_of, bazaar_with, options, send};
 
 const TRADE: &str = r#"{"name":"BoarCo","type":"sell","quantity":2}"#;
 const OPEN: &str = "bazaar_frontend_streams_open";
 const SENT: &str = "bazaar_frontend_stream_events_total";
 
-struct Follower {
+pub(crate) struct Follower {
     response: reqwest::Response,
     text: String,
+    /// How many bytes of `text` were returned already.
+    read: usize,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -29,58 +33,70 @@ impl Follower {
         Self::sent(bazaar.client.get(format!("http://{}/orders/stream{query}", bazaar.public))).await
     }
 
-    async fn sent(request: reqwest::RequestBuilder) -> Self {
+    pub(crate) async fn sent(request: reqwest::RequestBuilder) -> Self {
         let response = timeout(WAIT_MAX, openapi::open(request)).await.expect("an answer in time").unwrap();
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        Self { response, text: String::new() }
+        Self { response, text: String::new(), read: 0 }
     }
 
-    /// The next order. Skips comments and the event `start`.
+    /// The next order or other event. Skips comments and the event `start`.
     async fn next(&mut self) -> Event {
-        loop {
-            let block = self.block().await;
-            if !block.starts_with(':') && !block.starts_with("event: start") {
-                return event(&block);
+        // Comments keep coming if the stream has skipped the event, so only a limit on the whole wait ends the test.
+        let next = async {
+            loop {
+                let block = self.block().await;
+                if !block.starts_with(':') && !block.starts_with("event: start") {
+                    return event(&block);
+                }
             }
-        }
+        };
+        timeout(WAIT_MAX, next).await.expect("an event in time")
     }
 
     /// The next event or comment.
     async fn block(&mut self) -> String {
         loop {
-            if let Some((block, rest)) = self.text.split_once("\n\n") {
-                let block = block.to_owned();
-                let rest = rest.to_owned();
-                self.text = rest;
-                return block;
+            if let Some((block, _)) = self.text[self.read..].split_once("\n\n") {
+                self.read += block.len() + 2;
+                return block.to_owned();
             }
             let piece = timeout(WAIT_MAX, self.response.chunk()).await.expect("a piece in time").unwrap();
             self.text += std::str::from_utf8(&piece.expect("the stream goes on")).unwrap();
         }
     }
 
-    /// Skips everything up to the event `reset`.
-    async fn until_reset(&mut self) {
-        while !self.block().await.starts_with("event: reset\nid: 0@restored-1\ndata: ") {}
+    /// Checks that the stream begins with the event `reset`, for this reason.
+    async fn expect_reset(&mut self, reason: &str) {
+        let block = self.block().await;
+        assert!(block.starts_with("event: reset\nid: 0@restored-1\ndata: ") && block.contains(reason), "{block}");
     }
 
-    async fn numbers(&mut self, count: usize) -> Vec<u64> {
+    pub(crate) async fn numbers(&mut self, count: usize) -> Vec<u64> {
         let mut numbers = Vec::new();
         while numbers.len() < count {
             numbers.push(self.next().await.id);
         }
         numbers
     }
+
+    /// Checks that exactly these numbers come next. Fails at the first other one, instead of waiting for the rest.
+    async fn expect(&mut self, numbers: Vec<u64>, what: &str) {
+        for number in numbers {
+            assert_eq!(self.next().await.id, number, "{what}");
+        }
+    }
 }
 
 fn event(block: &str) -> Event {
     let lines: Vec<&str> = block.lines().collect();
     let [event, id, data] = lines[..] else { panic!("{block}") };
-    assert_eq!(event, "event: order");
     let id = id.strip_prefix("id: ").unwrap().split_once('@').expect("the id names the cluster").0.parse().unwrap();
     let data: Value = serde_json::from_str(data.strip_prefix("data: ").unwrap()).unwrap();
     assert_eq!(data["number"], id);
+    // In a stream of orders, `type` is the side of the trade.
+    let kind = data["type"].as_str().filter(|kind| !["buy", "sell"].contains(kind)).unwrap_or("order");
+    assert_eq!(event, format!("event: {kind}"));
     Event { id, data }
 }
 
@@ -142,16 +158,15 @@ async fn after_a_restore_every_stream_sends_a_reset_and_all_orders() {
     trade(&bazaar, 4).await;
     // The new cluster has an order with this number, too.
     let mut again = reopen(&bazaar, "5@bazaar-1").await;
-    again.until_reset().await;
+    again.expect_reset("restored from a backup or replaced").await;
     assert_eq!(again.numbers(6).await, [1, 2, 3, 4, 5, 6]);
     assert_eq!(reopen(&bazaar, "5@restored-1").await.numbers(1).await, [6]);
     assert_eq!(Follower::open(&bazaar, "?after=5@restored-1").await.numbers(1).await, [6]);
     assert_eq!(reopen(&bazaar, "0").await.numbers(1).await, [1]);
     // A number without a cluster may be from before the restore.
-    reopen(&bazaar, "5").await.until_reset().await;
-    for query in ["?after=5", "?after=5@bazaar-1"] {
-        Follower::open(&bazaar, query).await.until_reset().await;
-    }
+    reopen(&bazaar, "5").await.expect_reset("cursor 5 names no cluster").await;
+    Follower::open(&bazaar, "?after=5").await.expect_reset("cursor 5 names no cluster").await;
+    Follower::open(&bazaar, "?after=5@bazaar-1").await.expect_reset("restored from a backup or replaced").await;
 }
 
 #[tokio::test]
@@ -161,7 +176,7 @@ async fn a_number_after_the_last_order_resets_the_stream() {
     trade(&bazaar, 2).await;
     for id in ["3", "18446744073709551615"] {
         for mut follower in [reopen(&bazaar, id).await, Follower::open(&bazaar, &format!("?after={id}")).await] {
-            follower.until_reset().await;
+            follower.expect_reset(&format!("order {id} does not exist in this cluster")).await;
             assert_eq!(follower.numbers(2).await, [1, 2]);
         }
     }
@@ -181,16 +196,111 @@ async fn orders_from_other_frontends_are_streamed() {
     assert_eq!(follower.next().await.data["key"], "elsewhere");
 }
 
+/// Each way in which a stream reads old items: its path, whether it follows one account, and whether the leader's index
+/// of orders is usable.
+const WAYS: [(&str, bool, bool); 5] = [
+    ("/orders/stream", false, true),
+    ("/orders/stream", true, true),
+    ("/orders/stream", true, false),
+    ("/events/stream", false, true),
+    ("/events/stream", true, true),
+];
+
+/// A stream, and what it must send.
+struct Checked {
+    follower: Follower,
+    way: (&'static str, bool, bool),
+    /// The number of the last event that was checked, whether the stream had to send it or not.
+    checked: u64,
+}
+
+impl Checked {
+    /// Opens a stream from the beginning.
+    async fn open(bazaar: &Bazaar, way: (&'static str, bool, bool)) -> Self {
+        let (path, is_filtered, has_index) = way;
+        bazaar.shared.world().has_index = has_index;
+        let filter = if is_filtered { "&account=alice" } else { "" };
+        let request = bazaar.client.get(format!("http://{}{path}?after=0{filter}", bazaar.public));
+        Self { follower: Follower::sent(request).await, way, checked: 0 }
+    }
+
+    /// Calls `add`, and checks that the stream sends everything so far.
+    async fn gets_all_after(&mut self, bazaar: &Bazaar, add: impl FnOnce(&mut World)) {
+        let what = format!("{:?}", self.way);
+        let mut rest = self.expected_after(bazaar, add);
+        self.follower.expect(vec![rest.remove(0)], &what).await;
+        // One more order, while the stream is busy. A stream that skips or repeats its last items then sends a wrong
+        // number, so the test fails at once and not at a timeout.
+        rest.extend(self.expected_after(bazaar, |world| world.add_order("BoarCo", "alice")));
+        self.follower.expect(rest, &what).await;
+    }
+
+    /// Calls `add`, and returns the numbers that the stream must send and that were not returned before.
+    fn expected_after(&mut self, bazaar: &Bazaar, add: impl FnOnce(&mut World)) -> Vec<u64> {
+        let (path, is_filtered, _) = self.way;
+        let filter = AccountFilter::from(is_filtered.then(|| AccountId::new("alice").unwrap()));
+        let number = |event: feed::Event| match &event {
+            _ if !filter.matches(event.account()) => None,
+            _ if path == "/events/stream" => Some(event.number()),
+            feed::Event::Order(order) => Some(order.number),
+            feed::Event::Other(_) => None,
+        };
+        let mut world = bazaar.shared.world();
+        add(&mut world);
+        let first = std::mem::replace(&mut self.checked, world.end().events) + 1;
+        (first..=self.checked).map(|event| world.event(event)).filter_map(number).collect()
+    }
+}
+
+/// How many pages streams have read to catch up. The poller reads larger pages, or empty ones.
+fn catch_up_pages(bazaar: &Bazaar) -> usize {
+    let is_page = |query: &&Query| match query {
+        Query::Events(query) => (1..PAGE_ORDERS_MAX).contains(&query.limit),
+        Query::Orders(_) => true,
+        Query::Find(_) => bazaar.shared.world().has_index,
+        _ => false,
+    };
+    let queries = bazaar.shared.world().queries.clone();
+    queries.iter().filter(is_page).count()
+}
+
 #[tokio::test]
-async fn a_client_far_behind_gets_all_orders_in_order() {
-    let bazaar = bazaar().await;
-    let orders: Vec<String> =
-        (0..3_000).map(|key| format!(r#"{{"key":"{key}","name":"BoarCo","type":"sell","quantity":1}}"#)).collect();
-    let batch = format!(r#"{{"orders":[{}]}}"#, orders.join(","));
-    let _recent = Follower::open(&bazaar, "").await;
-    assert_eq!(bazaar.post("/orders/batch", batch).await.status, 200);
-    let mut follower = Follower::open(&bazaar, "?after=0").await;
-    assert_eq!(follower.numbers(3_000).await, (1..=3_000).collect::<Vec<u64>>());
+async fn a_client_that_is_many_pages_behind_gets_everything_in_order() {
+    for way in WAYS {
+        let bazaar = bazaar().await;
+        // All this happens before the first stream opens, so none of it is in the frontend's buffer. In the middle,
+        // whole pages have nothing for alice.
+        {
+            let mut world = bazaar.shared.world();
+            world.add_history(PAGE_ORDERS_MAX);
+            (0..2 * PAGE_ORDERS_MAX).for_each(|_| world.add_order("BoarCo", "bob"));
+            world.add_history(PAGE_ORDERS_MAX);
+        }
+        let mut stream = Checked::open(&bazaar, way).await;
+        stream.gets_all_after(&bazaar, |_| {}).await;
+        assert!(catch_up_pages(&bazaar) >= 3, "{way:?}");
+        stream.gets_all_after(&bazaar, |world| world.add_history(3)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_is_up_to_date_gets_all_of_a_burst_even_if_that_overflows_the_buffer() {
+    for way in WAYS {
+        let bazaar = bazaar().await;
+        let mut stream = Checked::open(&bazaar, way).await;
+        stream.gets_all_after(&bazaar, |world| world.add_history(3)).await;
+        // The poller needs several pages for this burst, and the stream several chunks for each page.
+        stream.gets_all_after(&bazaar, |world| world.add_history(2 * PAGE_ORDERS_MAX + 1)).await;
+        // This burst is one page for the poller. Its large holds push its orders out of the buffer at once.
+        let pages_before = catch_up_pages(&bazaar);
+        let overflow = |world: &mut World| {
+            world.add_history(PAGE_ORDERS_MAX * 4 / 5);
+            (0..5).for_each(|_| world.add_hold_event("alice", BASKET_LINES_MAX));
+        };
+        stream.gets_all_after(&bazaar, overflow).await;
+        assert!(catch_up_pages(&bazaar) >= pages_before + 3, "{way:?}");
+        stream.gets_all_after(&bazaar, |world| world.add_history(3)).await;
+    }
 }
 
 #[tokio::test]
@@ -206,9 +316,9 @@ async fn a_client_that_does_not_read_delays_no_other_and_misses_nothing() {
         let orders: Vec<String> = (0..1_000).map(order).collect();
         let batch = format!(r#"{{"orders":[{}]}}"#, orders.join(","));
         assert_eq!(bazaar.post("/orders/batch", batch).await.status, 200);
-        fast.numbers(1_000).await;
+        fast.expect((part * 1_000 + 1..=(part + 1) * 1_000).collect(), "the fast client").await;
     }
-    assert_eq!(slow.numbers(20_000).await, (1..=20_000).collect::<Vec<u64>>());
+    slow.expect((1..=20_000).collect(), "the slow client").await;
 }
 
 #[tokio::test]
@@ -228,12 +338,12 @@ async fn malformed_positions_are_400() {
     let bazaar = bazaar().await;
     for query in ["after=x", "after=-1", "after=", "after=1&after=2", "after=18446744073709551616"] {
         let answer = bazaar.get(&format!("/orders/stream?{query}")).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{query}");
+        answer.assert_invalid(if query.contains('&') { "duplicate field `after`" } else { "invalid after: expected" });
     }
     for id in ["x", "-1", "+1", "1.0", "", "18446744073709551616", "@bazaar-1"] {
         let request = bazaar.client.get(format!("http://{}/orders/stream?after=1", bazaar.public));
         let answer = send(request.header("last-event-id", id)).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{id}");
+        answer.assert_invalid("invalid Last-Event-ID: expected");
     }
 }
 
@@ -241,19 +351,19 @@ async fn malformed_positions_are_400() {
 async fn without_streams_no_orders_are_read() {
     let bazaar = bazaar_of(frequent_keep_alive(), "").await;
     trade(&bazaar, 3).await;
-    assert_eq!(bazaar.shared.world().reads, 0);
+    assert_eq!(bazaar.shared.world().queries.len(), 0);
     drop(Follower::open(&bazaar, "").await);
-    assert_ne!(bazaar.shared.world().reads, 0);
+    assert_ne!(bazaar.shared.world().queries.len(), 0);
     // Under `cargo test`, this also waits for the streams of other tests.
     let is_gone = || async { (metric(&bazaar, OPEN).await == 0).then_some(()) };
     wait_until("the stream has ended", is_gone).await.unwrap();
     // Earlier reads are answered before this one.
     assert_eq!(bazaar.get("/orders/1").await.status, 200);
-    let before = bazaar.shared.world().reads;
+    let before = bazaar.shared.world().queries.len();
     // A new order does not cause a read without a stream.
     trade(&bazaar, 1).await;
     assert_eq!(bazaar.get("/orders/4").await.status, 200);
-    assert_eq!(bazaar.shared.world().reads, before + 1, "only the order that was asked for");
+    assert_eq!(bazaar.shared.world().queries.len(), before + 1, "only the order that was asked for");
 }
 
 /// The frontend notices a disconnected client when it sends something.
@@ -273,7 +383,7 @@ async fn the_number_of_open_streams_is_limited() {
     let bazaar = bazaar_of(Options { streams_max: 1, ..frequent_keep_alive() }, "").await;
     let first = Follower::open(&bazaar, "").await;
     let refused = bazaar.get("/orders/stream").await;
-    assert_eq!((refused.status, refused.kind().as_str()), (503, "overloaded"));
+    refused.assert_error(503, "overloaded", "too many open order streams");
     drop(first);
     let again = async {
         let url = format!("http://{}/orders/stream", bazaar.public);
@@ -311,7 +421,7 @@ async fn a_frontend_without_a_leader_ends_its_streams_and_opens_none() {
     bazaar.lose_leader().await;
     let (old, new) = tokio::join!(timeout(WAIT_MAX, follower.response.text()), bazaar.get("/orders/stream?after=0"));
     old.expect("the stream ends").unwrap();
-    assert_eq!(new.status, 503);
+    new.assert_error(503, "no_leader", NO_LEADER);
 }
 
 #[tokio::test]

@@ -4,7 +4,6 @@ use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
 use bazaar_server::security::auth::tokens::hash;
-use bazaar_test_support::openapi::Document;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -14,8 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    description::filled,
-    fakes::{Answer, Bazaar, bazaar_of, send},
+    fakes::{Answer, Bazaar, NO_TOKEN, UNKNOWN_TOKEN, bazaar_of, send},
     ui::{TOKEN as PLAYGROUND_TOKEN, playground_options},
 };
 
@@ -60,55 +58,16 @@ impl Bazaar {
 async fn a_trade_needs_a_token_with_permission() {
     let (bazaar, _dir) = guarded("").await;
     let nobody = bazaar.post("/orders", TRADE).await;
-    assert_eq!((nobody.status, nobody.kind().as_str()), (401, "unauthenticated"));
+    nobody.assert_error(401, "unauthenticated", NO_TOKEN);
     assert_eq!(nobody.header("www-authenticate"), "Bearer");
     assert_eq!(nobody.json()["error"]["outcome"], "not_applied");
     for token in ["page", "boss"] {
         let refused = bazaar.trade_as(token, "k", TRADE).await;
-        assert_eq!((refused.status, refused.kind().as_str()), (403, "forbidden"), "{token}");
+        refused.assert_error(403, "forbidden", &format!("the token '{token}' lacks the scope 'trade'"));
         assert_eq!(refused.json()["error"]["outcome"], "unknown");
     }
     assert!(bazaar.shared.world().requests.is_empty(), "nothing reached a replica");
     assert_eq!(bazaar.trade_as("till", "k", TRADE).await.status, 200);
-}
-
-#[tokio::test]
-async fn every_public_path_except_probes_and_the_api_description_needs_a_token() {
-    let (bazaar, _dir) = guarded("").await;
-    let document = Document::new(bazaar.get("/openapi.json").await.json());
-    let described = document.operations().map(|(method, path, _)| (method.to_owned(), filled(path)));
-    let others = [
-        ("get", "/docs/"),
-        ("get", "/stocks?stock_name=GameStart"),
-        ("get", "/lookup?stock=GameStart"),
-        ("get", "/orders?order_no=1"),
-        ("get", "/order?order_number=1"),
-        ("post", "/order"),
-    ];
-    let others = others.map(|(method, path)| (method.into(), path.into()));
-    let mut asked = 0;
-    let mut open = Vec::new();
-    for (method, path) in described.chain(others) {
-        let url = format!("http://{}{path}", bazaar.public);
-        let request = || bazaar.client.request(method.to_uppercase().parse().unwrap(), &url);
-        let nobody = send(request()).await;
-        if nobody.status == 200 {
-            open.push(path);
-            continue;
-        }
-        assert_eq!((nobody.status, nobody.kind().as_str()), (401, "unauthenticated"), "{method} {path}");
-        for token in ["till", "boss"] {
-            // Only the status, because a stream never ends. An admin may read, and change a basket or an order, but not trade.
-            let status = request().bearer_auth(token).send().await.unwrap().status().as_u16();
-            let is_forbidden =
-                path == "/admin/stocks" || (token == "boss" && method == "post" && !path.contains("/1/"));
-            assert!(status != 401 && (status == 403) == is_forbidden, "{token}: {method} {path}: {status}");
-        }
-        asked += 1;
-    }
-    open.sort();
-    assert_eq!(open, ["/docs/", "/livez", "/openapi.json", "/readyz"]);
-    assert!(asked > 12, "{asked}");
 }
 
 #[tokio::test]
@@ -119,7 +78,8 @@ async fn the_dashboard_is_empty_without_a_token() {
     assert!(!page.text.contains("replica 2") && !page.text.contains("GameStart"), "{}", page.text);
     assert!(bazaar.get_as("page", "/ui").await.text.contains("replica 2"));
     for path in ["/ui/events", "/ui/log/1/5"] {
-        assert_eq!((bazaar.get(path).await.status, bazaar.get_as("stranger", path).await.status), (401, 401), "{path}");
+        bazaar.get(path).await.assert_error(401, "unauthenticated", NO_TOKEN);
+        bazaar.get_as("stranger", path).await.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
     }
 }
 
@@ -133,12 +93,11 @@ async fn a_playground_command_needs_permission_to_trade() {
             bazaar.post_to("/ui/control").header("X-Playground-Token", PLAYGROUND_TOKEN).header("Origin", own);
         request.json(&json!({ "verb": "kill", "name": "1" }))
     };
-    let statuses = [
-        send(command()).await.status,
-        send(command().bearer_auth("page")).await.status,
-        send(command().bearer_auth("till")).await.status,
-    ];
-    assert_eq!(statuses, [401, 403, 200]);
+    send(command()).await.assert_error(401, "unauthenticated", NO_TOKEN);
+    for token in ["page", "boss"] {
+        send(command().bearer_auth(token)).await.assert_error(403, "forbidden", "lacks the scope 'trade'");
+    }
+    assert_eq!(send(command().bearer_auth("till")).await.status, 200);
 }
 
 #[tokio::test]
@@ -183,6 +142,7 @@ async fn a_token_counts_only_for_its_own_request_and_unknown_routes_need_none() 
     stream.read_to_string(&mut responses).await.unwrap();
     let statuses: Vec<&str> = responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
     assert_eq!(statuses, cases.map(|(_, _, status)| status), "{responses}");
+    assert_eq!(responses.matches(NO_TOKEN).count(), 2, "{responses}");
 }
 
 #[tokio::test]
@@ -190,8 +150,8 @@ async fn anonymous_reads_do_not_allow_anonymous_trades() {
     let (bazaar, _dir) = guarded("anonymous_reads = true").await;
     assert_eq!(bazaar.get("/stocks/GameStart").await.status, 200);
     assert!(bazaar.get("/ui").await.text.contains("replica 2"));
-    assert_eq!(bazaar.get_as("nobody", "/stocks/GameStart").await.status, 401, "a wrong token is rejected");
-    assert_eq!(bazaar.post("/orders", TRADE).await.status, 401);
+    bazaar.get_as("nobody", "/stocks/GameStart").await.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
+    bazaar.post("/orders", TRADE).await.assert_error(401, "unauthenticated", NO_TOKEN);
 }
 
 #[tokio::test]
@@ -212,7 +172,8 @@ async fn tokens_have_separate_idempotency_keys() {
             let found = bazaar.data_as(token, &format!("/orders/by-key/{key}")).await;
             assert_eq!((&found["number"], found["key"].as_str()), (&number.into(), Some(key)), "{token}");
         }
-        assert_eq!(bazaar.get_as("page", &format!("/orders/by-key/{key}")).await.status, 404);
+        let of_page = bazaar.get_as("page", &format!("/orders/by-key/{key}")).await;
+        of_page.assert_error(404, "key_not_found", "key not found");
     }
 }
 

@@ -1,8 +1,9 @@
 //! `POST /orders` and `POST /orders/batch`
 
-use serde_json::json;
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use serde_json::{Value, json};
 
-use crate::fakes::{bazaar, bazaar_with, send};
+use crate::fakes::{BAD_QUANTITY, NO_LEADER, QUEUE_IS_FULL, bazaar, bazaar_with, send};
 
 const BUY_3: &str = r#"{"name":"GameStart","type":"buy","quantity":3}"#;
 
@@ -41,7 +42,7 @@ async fn a_rejection_is_stored_with_the_key() {
     let bazaar = bazaar().await;
     for replayed in ["", "true"] {
         let answer = bazaar.post_keyed("k1", r#"{"name":"MenhirCo","type":"buy","quantity":1}"#).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (409, "insufficient_quantity"));
+        answer.assert_error(409, "insufficient_quantity", "0 available");
         assert_eq!((answer.header("idempotency-key"), answer.header("idempotency-replayed")), ("k1", replayed));
         assert_eq!(answer.json()["error"]["outcome"], "not_applied");
     }
@@ -57,20 +58,21 @@ async fn a_trade_can_require_a_price_and_a_version() {
     let etag = bazaar.get("/stocks/GameStart").await.header("etag").to_owned();
     let limited = r#"{"name":"GameStart","type":"buy","quantity":1,"limit_price":15.98}"#;
     let answer = bazaar.post_keyed("k1", limited).await;
-    assert_eq!((answer.status, answer.kind().as_str()), (409, "price_limit"));
+    answer.assert_error(409, "price_limit", "the current price is 15.99");
     let trade = |tag: &str| send(bazaar.post_to("/orders").header("if-match", tag).body(BUY_3));
     assert_eq!(trade(&etag).await.status, 200);
     let outdated = trade(&etag).await;
-    assert_eq!((outdated.status, outdated.kind().as_str()), (412, "stock_changed"));
+    outdated.assert_error(412, "stock_changed", "its version is 2");
     assert_eq!(outdated.json()["error"]["outcome"], "not_applied");
     for tag in ["2", "\"x\"", "*", "\"1\", \"2\""] {
         let keyed = bazaar.post_to("/orders").header("if-match", tag).header("idempotency-key", "k2").body(BUY_3);
         let invalid = send(keyed).await;
-        assert_eq!((invalid.status, invalid.header("idempotency-key")), (400, "k2"), "{tag}");
+        invalid.assert_invalid("If-Match: expected the ETag of a stock");
+        assert_eq!(invalid.header("idempotency-key"), "k2", "{tag}");
     }
     let batch = r#"{"orders":[{"key":"k3","name":"GameStart","type":"buy","quantity":1}]}"#;
     let refused = send(bazaar.post_to("/orders/batch").header("if-match", &etag).body(batch)).await;
-    assert_eq!((refused.status, refused.kind().as_str()), (400, "invalid_request"));
+    refused.assert_invalid("a batch cannot have If-Match");
     assert_eq!(bazaar.shared.world().orders.len(), 1);
 }
 
@@ -115,7 +117,7 @@ async fn without_a_leader_a_trade_fails_at_its_deadline() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.lose_leader().await;
     let answer = bazaar.post_keyed("k1", BUY_3).await;
-    assert_eq!((answer.status, answer.kind().as_str()), (503, "no_leader"));
+    answer.assert_error(503, "no_leader", NO_LEADER);
     assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
     let not_ready = || async { Some(bazaar.get("/readyz").await).filter(|ready| ready.status == 503) };
@@ -130,7 +132,7 @@ async fn a_trade_that_may_have_been_executed_fails_with_an_unknown_outcome() {
     let bazaar = bazaar().await;
     bazaar.shared.world().lost_answers = usize::MAX;
     let answer = bazaar.impatient_frontend().await.post_keyed("k1", BUY_3).await;
-    assert_eq!((answer.status, answer.kind().as_str()), (504, "outcome_unknown"));
+    answer.assert_error(504, "outcome_unknown", "the outcome of the trade is unknown");
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
     bazaar.until("the trade", |world| !world.orders.is_empty()).await;
     bazaar.shared.world().lost_answers = 0;
@@ -145,7 +147,8 @@ async fn too_many_waiting_trades_are_rejected_as_overloaded() {
     let batch = r#"{"orders":[{"key":"a","name":"BoarCo","type":"buy","quantity":1},
         {"key":"b","name":"BoarCo","type":"buy","quantity":1},{"key":"c","name":"BoarCo","type":"buy","quantity":1}]}"#;
     let answer = bazaar.post("/orders/batch", batch).await;
-    assert_eq!((answer.status, answer.kind().as_str(), answer.header("retry-after")), (503, "overloaded", "1"));
+    answer.assert_error(503, "overloaded", QUEUE_IS_FULL);
+    assert_eq!(answer.header("retry-after"), "1");
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
     assert_eq!(bazaar.post("/orders", BUY_3).await.status, 200);
 }
@@ -185,13 +188,29 @@ async fn a_batch_has_one_answer_per_trade_in_order() {
 }
 
 #[tokio::test]
+async fn every_trade_of_the_largest_batch_is_executed_and_answered_in_order() {
+    let bazaar = bazaar().await;
+    let numbers = 1..=BATCH_TRADES_MAX;
+    let sell = |number| json!({"key": format!("k{number}"), "name": "BoarCo", "type": "sell", "quantity": number});
+    let request = bazaar.post_to("/orders/batch").json(&json!({"orders": Vec::from_iter(numbers.clone().map(sell))}));
+    let answer: Value = request.send().await.unwrap().json().await.unwrap();
+    let receipt = |number| json!({"transaction_number": number, "stock_version": number + 1});
+    assert_eq!(answer, json!({"data": Vec::from_iter(numbers.clone().map(receipt))}));
+    assert!(bazaar.shared.world().orders.iter().map(|order| order.quantity.get() as usize).eq(numbers));
+}
+
+#[tokio::test]
 async fn a_batch_with_a_malformed_trade_is_rejected() {
     let bazaar = bazaar().await;
     let good = r#"{"key":"a","name":"BoarCo","type":"buy","quantity":1}"#;
-    let too_many = vec![good; 8_193].join(",");
-    for orders in ["", &format!(r#"{good},{{"key":"b","name":"BoarCo","type":"buy","quantity":0}}"#), &too_many] {
-        let answer = bazaar.post("/orders/batch", format!(r#"{{"orders":[{orders}]}}"#)).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"));
+    let too_many = vec![good; BATCH_TRADES_MAX + 1].join(",");
+    let count_error = |count| format!("orders: expected 1 to {BATCH_TRADES_MAX} trades, got {count}");
+    for (orders, reason) in [
+        (String::new(), count_error(0)),
+        (format!(r#"{good},{{"key":"b","name":"BoarCo","type":"buy","quantity":0}}"#), BAD_QUANTITY.to_owned()),
+        (too_many, count_error(BATCH_TRADES_MAX + 1)),
+    ] {
+        bazaar.post("/orders/batch", format!(r#"{{"orders":[{orders}]}}"#)).await.assert_invalid(&reason);
     }
     assert!(bazaar.shared.world().orders.is_empty());
 }
@@ -203,4 +222,5 @@ async fn errors_are_problem_details_on_request() {
     let answer = send(request.body(r#"{"name":"MenhirCo","type":"buy","quantity":1}"#)).await;
     assert_eq!((answer.status, answer.header("content-type")), (409, "application/problem+json"));
     assert_eq!((answer.json()["status"].clone(), answer.header("idempotency-key")), (json!(409), "k"));
+    assert_eq!(answer.json()["kind"], "insufficient_quantity");
 }

@@ -8,7 +8,7 @@ use reqwest::Response;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fakes::{Answer, Bazaar, bazaar, bazaar_of, bazaar_with, send};
+use crate::fakes::{Answer, Bazaar, NO_PATH, OTHER_WEBSITE, bazaar, bazaar_of, bazaar_with, send};
 
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -122,7 +122,7 @@ async fn the_number_of_open_dashboards_is_limited() {
     let bazaar = bazaar_of(Options { pages_max: 1, ..Options::default() }, "").await;
     let first = Stream::open(&bazaar).await;
     let refused = bazaar.get("/ui/events").await;
-    assert_eq!((refused.status, refused.kind().as_str()), (503, "overloaded"));
+    refused.assert_error(503, "overloaded", "too many open dashboards");
     drop(first);
     let again = async {
         let url = format!("http://{}/ui/events", bazaar.public);
@@ -139,7 +139,7 @@ async fn other_websites_cannot_trade_or_read_the_dashboard() {
     let from = async |origin: &str| send(bazaar.post_to("/orders").header("Origin", origin).body(trade)).await;
     for origin in ["http://evil.example", "null"] {
         let refused = from(origin).await;
-        assert_eq!((refused.status, refused.kind().as_str()), (403, "forbidden"), "{origin}");
+        refused.assert_error(403, "forbidden", OTHER_WEBSITE);
         assert_eq!(refused.json()["error"]["outcome"], "not_applied");
     }
     assert!(bazaar.shared.world().requests.is_empty(), "nothing reached a replica");
@@ -148,15 +148,16 @@ async fn other_websites_cannot_trade_or_read_the_dashboard() {
     for path in ["/ui", "/ui/events"] {
         let url = format!("http://{}{path}", bazaar.public);
         let refused = send(bazaar.client.get(url).header("Host", "evil.example")).await;
-        assert_eq!((refused.status, refused.kind().as_str()), (403, "forbidden"), "{path}");
+        refused.assert_error(403, "forbidden", "unknown host name");
     }
 }
 
 #[tokio::test]
 async fn the_dashboard_can_be_disabled() {
     let bazaar = bazaar_with("ui = false").await;
-    for path in ["/", "/ui", "/ui/events", "/ui/page.js"] {
-        assert_eq!(bazaar.get(path).await.status, 404, "{path}");
+    bazaar.get("/").await.assert_error(404, "not_found", NO_PATH);
+    for path in ["/ui", "/ui/events", "/ui/page.js"] {
+        bazaar.get(path).await.assert_error(404, "not_found", "the dashboard is disabled");
     }
 }
 
@@ -166,8 +167,8 @@ async fn a_log_entry_of_an_unreachable_replica_is_an_error() {
     let entry = bazaar.get("/ui/log/1/5").await;
     assert_eq!(entry.status, 502);
     assert!(entry.text.contains("cannot read the entry"), "{}", entry.text);
-    assert_eq!(bazaar.get("/ui/log/9/5").await.status, 404);
-    assert_eq!(bazaar.get("/ui/log/1/last").await.kind(), "invalid_request");
+    bazaar.get("/ui/log/9/5").await.assert_error(404, "not_found", "replica 9 does not exist");
+    bazaar.get("/ui/log/1/last").await.assert_invalid("expected /ui/log/REPLICA/INDEX");
 }
 
 async fn playground() -> (TempDir, Bazaar) {
@@ -199,7 +200,8 @@ async fn command(bazaar: &Bazaar, token: &str, origin: &str, body: Value) -> Ans
 async fn without_a_playground_commands_are_404() {
     let bazaar = bazaar().await;
     let own = format!("http://{}", bazaar.public);
-    assert_eq!(command(&bazaar, TOKEN, &own, json!({ "verb": "kill", "name": "1" })).await.status, 404);
+    let refused = command(&bazaar, TOKEN, &own, json!({ "verb": "kill", "name": "1" })).await;
+    refused.assert_error(404, "not_found", NO_PATH);
     assert!(!bazaar.get("/ui").await.text.contains("id=\"playground-result\""));
 }
 
@@ -209,9 +211,12 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     assert!(bazaar.get("/ui").await.text.contains("id=\"playground-result\""));
     let own = format!("http://{}", bazaar.public);
     let kill = || json!({ "verb": "kill", "name": "1" });
-    for (token, origin) in [("", own.as_str()), (&TOKEN[1..], &own), (TOKEN, "http://evil.example")] {
-        let refused = command(&bazaar, token, origin, kill()).await;
-        assert_eq!((refused.status, refused.kind()), (403, "forbidden".to_owned()), "{token} {origin}");
+    for (token, origin, reason) in [
+        ("", own.as_str(), "missing or wrong token"),
+        (&TOKEN[1..], &own, "missing or wrong token"),
+        (TOKEN, "http://evil.example", OTHER_WEBSITE),
+    ] {
+        command(&bazaar, token, origin, kill()).await.assert_error(403, "forbidden", reason);
     }
     let done = command(&bazaar, TOKEN, &own, kill()).await;
     assert_eq!((done.status, &done.json()["data"]["output"]), (200, &json!("cluster kill 1")));
@@ -221,18 +226,16 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
 async fn invalid_playground_commands_are_400_and_failed_ones_return_the_reason() {
     let (_folder, bazaar) = playground().await;
     let own = format!("http://{}", bazaar.public);
-    for body in [
-        json!({ "verb": "stop", "name": "1" }),
-        json!({ "verb": "kill", "name": "--data" }),
-        json!({ "verb": "kill", "name": "1", "more": 1 }),
-        json!({ "verb": "kill", "name": "frontend" }),
+    for (body, reason) in [
+        (json!({ "verb": "stop", "name": "1" }), "got stop"),
+        (json!({ "verb": "kill", "name": "--data" }), "unknown process '--data'"),
+        (json!({ "verb": "kill", "name": "1", "more": 1 }), "unknown field `more`"),
+        (json!({ "verb": "kill", "name": "frontend" }), "unknown process 'frontend'"),
     ] {
-        let refused = command(&bazaar, TOKEN, &own, body.clone()).await;
-        assert_eq!((refused.status, refused.kind()), (400, "invalid_request".to_owned()), "{body}");
+        command(&bazaar, TOKEN, &own, body).await.assert_invalid(reason);
     }
     let failed = command(&bazaar, TOKEN, &own, json!({ "verb": "kill", "name": "3" })).await;
-    assert_eq!(failed.status, 500);
-    assert!(failed.text.contains("gone"), "{}", failed.text);
+    failed.assert_error(500, "internal", "the command failed: gone");
 }
 
 #[tokio::test]
@@ -248,7 +251,7 @@ async fn a_command_continues_after_its_browser_has_disconnected() {
     // The connection is closed now or soon, but the command is still running.
     for _ in 0..3 {
         let refused = command(&bazaar, TOKEN, &own, kill("1")).await;
-        assert_eq!((refused.status, refused.kind().as_str()), (503, "overloaded"));
+        refused.assert_error(503, "overloaded", "another command is running");
     }
     fs::write(folder.path().join("go"), "").unwrap();
     let done = async { while command(&bazaar, TOKEN, &own, kill("1")).await.status != 200 {} };

@@ -1,5 +1,7 @@
 //! A fake catalog and three fake order replicas with real listeners. Tests can read and change their state.
 
+pub(crate) mod filling;
+mod reads;
 mod world;
 
 use std::{
@@ -22,13 +24,17 @@ use axum::{
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, ReplicaId,
-    api::{Data, Health, Role, ServiceAddress, StockView},
+    api::{
+        Data, Health, Role, ServiceAddress,
+        stock_list::{StockList, StockPageQuery},
+    },
     config::ClusterConfig,
     internal::{
         CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
         Submitted, ToReplica, headers,
     },
-    query::{FoundEvents, Page, Query, QueryResult, ReadOrder, TypedQuery},
+    limits::READS_ORDERS_MAX,
+    query::{Query, QueryResult},
 };
 use bazaar_server::{
     ApiFailure, HttpLimits, RequestId,
@@ -38,8 +44,9 @@ use bazaar_server::{
 };
 use bazaar_shop::{
     Cents, IdempotencyKey, Operation, Order, Outcome, Stock, StockName, Timestamp, Trade,
-    feed::{Event, Progress},
-    inventory::decide,
+    basket::Basket,
+    feed::OtherEvent,
+    inventory::{AccountPosition, decide},
     order::{Decision, StoredOutcome},
 };
 use bazaar_test_support::{openapi, wait::WAIT_MAX, wait_until};
@@ -47,6 +54,18 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
+
+// The reasons of errors that several tests expect.
+pub(crate) const BAD_NAME: &str = "stock name must be 1 to 64 letters";
+pub(crate) const BAD_KEY: &str = "idempotency key must be 1 to 255 printable ASCII characters";
+pub(crate) const BAD_QUANTITY: &str = "quantity must be a whole number from 1 to 1000000000";
+pub(crate) const NOT_A_NUMBER: &str = "expected a whole number";
+pub(crate) const NO_LEADER: &str = "no leader yet";
+pub(crate) const NO_PATH: &str = "path not found";
+pub(crate) const NO_TOKEN: &str = "missing token";
+pub(crate) const UNKNOWN_TOKEN: &str = "the token is invalid or has expired";
+pub(crate) const OTHER_WEBSITE: &str = "the Origin header names another website";
+pub(crate) const QUEUE_IS_FULL: &str = "too many requests are waiting for the leader";
 
 /// The time of all orders.
 fn order_time() -> Timestamp {
@@ -59,6 +78,19 @@ pub(crate) struct World {
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) stocks: BTreeMap<StockName, Stock>,
     pub(crate) orders: Vec<Order>,
+    /// The events that are not orders.
+    other_events: Vec<OtherEvent>,
+    holds: Vec<Basket>,
+    /// A hold gets one more line just before each request about it.
+    pub(crate) holds_grow: bool,
+    /// The positions of every account, in the order of their names.
+    pub(crate) positions: Vec<(StockName, AccountPosition)>,
+    /// The stocks that the leader remembers as changed, by log index.
+    pub(crate) changes: BTreeMap<u64, Stock>,
+    /// Whether the leader's index of orders is usable.
+    pub(crate) has_index: bool,
+    /// Lets a test change the world between two reads.
+    pub(crate) before_read: fn(&mut World, &Query),
     pub(crate) outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     pub(crate) log_index: u64,
     /// As in the leader's health.
@@ -87,8 +119,10 @@ pub(crate) struct World {
     links: CancellationToken,
     /// The number of trades in each call.
     pub(crate) requests: Vec<usize>,
-    /// The number of order reads that the leader answered.
-    pub(crate) reads: usize,
+    /// The operations that the leader received.
+    pub(crate) operations: Vec<Operation>,
+    /// The queries that the leader answered.
+    pub(crate) queries: Vec<Query>,
     /// The request IDs that the catalog received.
     pub(crate) ids: Vec<String>,
 }
@@ -163,6 +197,13 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
             .map(|(name, price, quantity)| (StockName::new(name).unwrap(), stock(name, price, quantity)))
             .collect(),
         orders: Vec::new(),
+        other_events: Vec::new(),
+        holds: Vec::new(),
+        holds_grow: false,
+        positions: Vec::new(),
+        changes: BTreeMap::new(),
+        has_index: false,
+        before_read: |_, _| {},
         outcomes: BTreeMap::new(),
         log_index: 5,
         cluster_version: bazaar_shop::version::NEWEST,
@@ -180,7 +221,8 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         replicas: Vec::new(),
         links: CancellationToken::new(),
         requests: Vec::new(),
-        reads: 0,
+        operations: Vec::new(),
+        queries: Vec::new(),
         ids: Vec::new(),
     };
     let shared = Arc::new(Shared { world: Mutex::new(world), fetches: AtomicUsize::new(0), gate: Mutex::new(None) });
@@ -256,6 +298,25 @@ impl Answer {
     /// The error kind.
     pub(crate) fn kind(&self) -> String {
         self.json()["error"]["kind"].as_str().unwrap_or("").to_owned()
+    }
+
+    /// Checks that this is an error with this status and kind, whose message contains `reason`. Many errors share a
+    /// kind, so only the message shows that the intended check has refused the request.
+    #[track_caller]
+    pub(crate) fn assert_error(&self, status: u16, kind: &str, reason: &str) {
+        let body: Value = serde_json::from_str(&self.text).unwrap_or_default();
+        let has_reason = body["error"]["message"].as_str().is_some_and(|message| message.contains(reason));
+        assert!(
+            self.status == status && body["error"]["kind"] == kind && has_reason,
+            "expected {status} {kind} with \"{reason}\", got {} {:.500}",
+            self.status,
+            self.text
+        );
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_invalid(&self, reason: &str) {
+        self.assert_error(400, "invalid_request", reason);
     }
 }
 
@@ -358,14 +419,18 @@ async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
     ApiFailure::new(ErrorKind::NoLeader, "no lease from an order leader").into_response()
 }
 
-async fn catalog_list(State(shared): State<Arc<Shared>>) -> Response {
+async fn catalog_list(
+    State(shared): State<Arc<Shared>>,
+    bazaar_server::Query(query): bazaar_server::Query<StockPageQuery>,
+) -> Result<Response, ApiFailure> {
     let world = shared.world();
-    let views: Vec<StockView> = world.stocks.values().map(StockView::from).collect();
-    (
-        [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, world.cluster_id.clone())],
-        axum::Json(Data { data: views }),
-    )
-        .into_response()
+    world.serving().check()?;
+    let list = match query.page()? {
+        Some(page) => page.select(world.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
+        None => StockList::all(world.stocks.values()),
+    };
+    let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, world.cluster_id.clone())];
+    Ok((head, axum::Json(list)).into_response())
 }
 
 async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {

@@ -1,4 +1,4 @@
-//! How the fake leader decides operations and answers queries.
+//! How the fake leader handles calls and decides operations.
 
 use super::*;
 
@@ -38,11 +38,12 @@ impl World {
 
     pub(super) fn submit(&mut self, id: ReplicaId, operations: &[Operation]) -> Result<Submitted, ApiError> {
         self.check_leader(id)?;
+        self.operations.extend_from_slice(operations);
         let trade =
             |operation: &Operation| if let Operation::Trade(trade) = operation { Some(trade.clone()) } else { None };
         let Some(trades) = operations.iter().map(trade).collect::<Option<Vec<Trade>>>() else {
-            // The fake executes only trades. Any operation can get this decision.
-            return Ok(Submitted { log_index: self.log_index, decisions: vec![Decision::KeyReused; operations.len()] });
+            let decisions = operations.iter().map(|operation| self.decide_other(operation)).collect();
+            return Ok(Submitted { log_index: self.log_index, decisions });
         };
         if self.is_overloaded {
             self.refused_keys.extend(trades.iter().map(|trade| trade.key.as_str().to_owned()));
@@ -61,8 +62,14 @@ impl World {
         if self.is_overloaded {
             return Err(ApiError::new(ErrorKind::Overloaded, "overloaded"));
         }
-        self.reads += queries.len();
-        Ok(queries.iter().map(|query| self.read(query)).collect())
+        assert!(queries.iter().map(Query::items_max).sum::<usize>() <= READS_ORDERS_MAX, "a real leader refuses this");
+        let mut results = Vec::new();
+        for query in queries {
+            (self.before_read)(self, query);
+            self.queries.push(query.clone());
+            results.push(self.read(query));
+        }
+        Ok(results)
     }
 
     /// Executes the trades of one call.
@@ -93,11 +100,11 @@ impl World {
                     log_index: self.log_index,
                     time: order_time(),
                     reference: trade.reference.clone(),
-                    account: None,
+                    account: trade.account.clone(),
                     basket: None,
                     returns: None,
                     restock: true,
-                    other_events: 0,
+                    other_events: self.other_events.len() as u64,
                 });
                 Outcome::Accepted { number: self.orders.len() as u64, stock_version: stock.version }
             }
@@ -108,45 +115,17 @@ impl World {
         Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: order_time() }
     }
 
-    pub(super) fn read(&self, query: &Query) -> QueryResult {
-        let mut orders = self.orders.iter().map(|order| ReadOrder { record: order.clone(), returned: 0 });
-        match query {
-            // The fake has no index, baskets or accounts. The tests with real clusters cover them.
-            Query::Find(query) => query.encode_output(&None),
-            Query::Basket(query) => query.encode_output(&None),
-            Query::Rejected(query) => query.encode_output(&None),
-            Query::Holds(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
-            Query::Positions(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
-            Query::Events(query) => {
-                let page = Page::new(orders.filter(|order| order.number > query.after), query.limit, 0);
-                let next = page.items.last().map(|order| order.number).filter(|_| page.more);
-                let end = Progress { events: self.orders.len() as u64, orders: self.orders.len() as u64 };
-                query.encode_output(&FoundEvents {
-                    events: page.items.into_iter().map(|order| Event::Order(order.record)).collect(),
-                    previous_time: self
-                        .orders
-                        .iter()
-                        .rfind(|order| order.number <= query.after)
-                        .map(|order| order.time),
-                    next,
-                    end,
-                })
-            }
-            Query::Changed(query) => query.encode_output(&None),
-            Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
-            Query::Newest(query) => query.encode_output(&orders.next_back()),
-            Query::Outcome(query) => {
-                let order = orders.find(|order| order.key == query.0);
-                query.encode_output(&self.outcomes.get(&query.0).map(|stored| (stored.clone(), order)))
-            }
-            Query::Orders(query) => {
-                let rest = orders.filter(|order| order.number > query.after);
-                query.encode_output(&Page::new(rest, query.limit, self.log_index))
-            }
-            Query::Stocks(query) => {
-                let stocks = self.stocks.range((query.from, Bound::Unbounded)).map(|(_, stock)| *stock);
-                query.encode_output(&Page::new(stocks, query.limit, self.log_index))
-            }
+    /// Answers a request about one of the holds with that hold, unchanged. Any other operation gets `KeyReused`, which
+    /// is a possible decision for all of them.
+    fn decide_other(&mut self, operation: &Operation) -> Decision {
+        let Operation::OnBasket(request) = operation else { return Decision::KeyReused };
+        let Some(hold) = self.holds.iter_mut().find(|hold| hold.id == request.id) else { return Decision::KeyReused };
+        if self.holds_grow {
+            hold.lines.push(hold.lines[0]);
+        }
+        match u16::try_from(hold.lines.len()).unwrap() {
+            lines if lines > request.lines_max() => Decision::RetryWithLineCount { lines },
+            _ => Decision::Basket(Box::new(hold.clone())),
         }
     }
 }

@@ -1,0 +1,80 @@
+//! Baskets with many lines.
+
+use bazaar_shop::{
+    Operation, StockName,
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL},
+    operation::{BasketAction, BasketRequest, NewBasket},
+};
+use serde_json::{Value, json};
+
+use crate::fakes::{Bazaar, bazaar, filling::numbered_name};
+
+fn lines(count: usize) -> Vec<Value> {
+    (0..count).map(|number| json!({"name": numbered_name(number), "type": "buy", "quantity": 1})).collect()
+}
+
+fn returned_lines(count: usize) -> Vec<Value> {
+    (0..count).map(|index| json!({"index": index, "quantity": 1})).collect()
+}
+
+/// Takes the requests that the leader has received, and returns how many lines each of them has made room for.
+fn take_attempts(bazaar: &Bazaar) -> Vec<usize> {
+    let room = |operation| match operation {
+        Operation::OnBasket(request) => usize::from(request.lines_max()),
+        other => panic!("{other:?}"),
+    };
+    bazaar.shared.world().operations.drain(..).map(room).collect()
+}
+
+#[tokio::test]
+async fn every_line_of_the_largest_request_reaches_the_leader_and_one_more_is_refused() {
+    let bazaar = bazaar().await;
+    let names: Vec<StockName> = (0..BASKET_LINES_MAX).map(numbered_name).collect();
+    for path in ["/baskets", "/baskets/1/change", "/baskets/1/returns"] {
+        let body =
+            |count| json!({"lines": if path.ends_with("returns") { returned_lines(count) } else { lines(count) }});
+        let too_many = bazaar.post(path, body(BASKET_LINES_MAX + 1).to_string()).await;
+        too_many.assert_invalid(&format!("expected 1 to {BASKET_LINES_MAX} lines, got {}", BASKET_LINES_MAX + 1));
+        bazaar.post(path, body(BASKET_LINES_MAX).to_string()).await;
+        let operations = std::mem::take(&mut bazaar.shared.world().operations);
+        let received: Vec<StockName> = match &operations[..] {
+            [Operation::Basket(NewBasket { lines, .. })]
+            | [Operation::OnBasket(BasketRequest { action: BasketAction::Change { lines: Some(lines), .. }, .. })] => {
+                lines.iter().map(|line| line.name).collect()
+            }
+            [Operation::OnBasket(BasketRequest { action: BasketAction::Return { lines: Some(lines), .. }, .. })] => {
+                lines.iter().map(|line| numbered_name(line.index)).collect()
+            }
+            other => panic!("{path}: {other:?}"),
+        };
+        assert_eq!(received, names, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_about_a_large_basket_is_sent_again_with_its_size_and_returns_every_line() {
+    let bazaar = bazaar().await;
+    let usual = usize::from(BASKET_LINES_USUAL);
+    for (id, size) in (1..).zip([usual, usual + 1, BASKET_LINES_MAX]) {
+        bazaar.shared.world().add_hold("till", "alice", size);
+        let url = format!("http://{}/baskets/{id}", bazaar.public);
+        let expected: Vec<Value> = (0..size).map(|number| json!(numbered_name(number))).collect();
+        for request in [bazaar.client.post(format!("{url}/confirm")), bazaar.client.get(&url)] {
+            let basket: Value = request.send().await.unwrap().json().await.unwrap();
+            let lines = basket["data"]["lines"].as_array().unwrap_or_else(|| panic!("{basket}"));
+            assert_eq!(Vec::from_iter(lines.iter().map(|line| line["name"].clone())), expected);
+        }
+        assert_eq!(take_attempts(&bazaar), if size == usual { vec![usual] } else { vec![usual, size] });
+    }
+}
+
+#[tokio::test]
+async fn a_request_about_a_basket_that_keeps_growing_is_refused_after_four_attempts() {
+    let bazaar = bazaar().await;
+    let usual = usize::from(BASKET_LINES_USUAL);
+    bazaar.shared.world().add_hold("till", "alice", usual);
+    bazaar.shared.world().holds_grow = true;
+    let answer = bazaar.post("/baskets/1/cancel", "").await;
+    answer.assert_error(503, "overloaded", "other requests keep changing this basket");
+    assert_eq!(take_attempts(&bazaar), [usual, usual + 1, usual + 2, usual + 3]);
+}
