@@ -122,17 +122,20 @@ mod tests {
 
     #[test]
     fn all_chunks_are_listed_if_the_copy_is_empty() {
-        let stocks = listings(2_500);
-        let sizes: Vec<usize> = missing_chunks(&stocks, 0, |_| false).iter().map(|chunk| chunk.len()).collect();
-        assert_eq!(sizes, [1_000, 1_000, 500]);
+        for count in [CHUNK_LISTINGS_MAX, CHUNK_LISTINGS_MAX + 1, 2 * CHUNK_LISTINGS_MAX + 1] {
+            let stocks = listings(count);
+            assert_eq!(missing_chunks(&stocks, 0, |_| false), Vec::from_iter(stocks.chunks(CHUNK_LISTINGS_MAX)));
+        }
     }
 
     #[test]
     fn after_an_interrupted_first_start_the_remaining_chunks_are_listed() {
-        let stocks = listings(2_500);
-        let first = |name: StockName| stocks[..1_000].iter().any(|listing| listing.name == name);
-        let missing = missing_chunks(&stocks, 1_000, first);
-        assert_eq!(missing.concat(), stocks[1_000..]);
+        let stocks = listings(3 * CHUNK_LISTINGS_MAX + 1);
+        for chunks in 1..=3 {
+            let (listed, rest) = stocks.split_at(chunks * CHUNK_LISTINGS_MAX);
+            let known: std::collections::BTreeSet<StockName> = listed.iter().map(|listing| listing.name).collect();
+            assert_eq!(missing_chunks(&stocks, known.len(), |name| known.contains(&name)).concat(), rest);
+        }
     }
 
     #[test]

@@ -280,10 +280,11 @@ mod tests {
         let read_only = DB::open_cf_for_read_only(&Options::default(), folder.path(), [STOCKS, META], false).unwrap();
         let writable = std::mem::replace(&mut store.db, read_only);
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
-        assert!(store.flush().is_err());
+        let first = store.flush().unwrap_err().to_string();
+        assert!(first.starts_with("cannot write the catalog's data") && first.contains("read only"), "{first}");
         store.db = writable;
         store.write("c1", &change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
-        assert!(store.flush().is_err());
+        assert_eq!(store.flush().unwrap_err().to_string(), first);
         assert_eq!(store.load().unwrap(), None);
     }
 

@@ -408,6 +408,45 @@ mod tests {
         }
     }
 
+    struct NoDisk;
+
+    impl Store for NoDisk {
+        fn write(&self, _cluster: &str, _change: &Change) -> Result<(), StoreError> {
+            Ok(())
+        }
+
+        fn flush(&self) -> Result<(), StoreError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn waiting_changes_are_applied_in_order_and_one_too_many_is_refused() {
+        let clock = Clock::start();
+        let leases = LeaseConfig { ttl_ms: 3, renew_ms: 1, ..LeaseConfig::default() };
+        let ledger = Ledger::new(leases, InventoryCopy::default(), clock.now());
+        let (fatal, _failure) = mpsc::channel(1);
+        let catalog = Arc::new(Catalog::new(ledger, clock, leases, Arc::new(NoDisk), CancellationToken::new(), fatal));
+        let publish = |through: u64| {
+            catalog.publish(
+                "c1".into(),
+                PublishBatch { previous: through - 1, through, changes: Vec::new() },
+                Duration::ZERO,
+            )
+        };
+        let last = PUBLISHES_MAX as u64 + 1;
+        // This runtime has one thread, so all requests arrive before the first change begins.
+        let mut results = futures::future::join_all((1..=last).map(publish)).await;
+        let refusal = results.pop().unwrap().unwrap_err();
+        assert_eq!(refusal.kind, ErrorKind::Overloaded);
+        assert!(refusal.message.starts_with("too many publish requests are waiting"), "{refusal}");
+        results.push(publish(last).await);
+        assert_eq!(
+            Vec::from_iter(results.into_iter().map(|result| result.unwrap().0.exposed)),
+            Vec::from_iter(1..=last)
+        );
+    }
+
     #[tokio::test]
     async fn no_change_begins_after_the_shutdown() {
         let clock = Clock::start();
@@ -438,7 +477,9 @@ mod tests {
             fatal,
         ));
         let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
-        assert_eq!(catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err().kind, ErrorKind::Internal);
+        let error = catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Internal);
+        assert!(error.message.contains("is stopping: the catalog's data in copy is corrupt"), "{error}");
         assert_eq!(catalog.read().applied(), 0);
         assert!(failure.recv().await.unwrap().to_string().contains("remove the catalog's data directory"));
     }

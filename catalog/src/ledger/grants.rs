@@ -69,7 +69,7 @@ mod tests {
         for step in 1..1_000 {
             grants.add(step, MonotonicTime::from_millis(10_000 + step), MonotonicTime::ZERO);
         }
-        assert_eq!(grants.0.len(), GRANTS_MAX);
+        assert!(grants.0.iter().map(|grant| grant.floor).eq(1_000 - GRANTS_MAX as u64..1_000));
         assert_eq!(grants.longest(999, MonotonicTime::ZERO), Some(Duration::from_millis(10_999)));
     }
 

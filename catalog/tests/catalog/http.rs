@@ -5,8 +5,12 @@ use std::{
     time::Duration,
 };
 
-use bazaar_protocol::internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch};
-use bazaar_server::{Caller, process::start::Replaced};
+use bazaar_protocol::{
+    config::AuthConfig,
+    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch},
+    limits::PAGE_STOCKS_MAX,
+};
+use bazaar_server::{Caller, process::start::Replaced, security::auth::tokens::hash};
 use bazaar_shop::StockName;
 use serde_json::{Value, json};
 
@@ -18,6 +22,15 @@ fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
 
 async fn body(response: reqwest::Response) -> Value {
     serde_json::from_slice(&response.bytes().await.unwrap()).unwrap()
+}
+
+/// Checks that a response is an error with this status and kind, whose message contains `reason`. Returns the error.
+async fn expect_error(response: reqwest::Response, status: u16, kind: &str, reason: &str) -> Value {
+    let found = response.status();
+    let error = body(response).await["error"].take();
+    let has_reason = error["message"].as_str().is_some_and(|message| message.contains(reason));
+    assert!(found == status && error["kind"] == kind && has_reason, "expected {kind} with \"{reason}\", got {error}");
+    error
 }
 
 async fn quantity(catalog: &RunningCatalog, path: &str) -> Value {
@@ -62,26 +75,28 @@ async fn invalid_requests_get_an_error() {
         let error = json!({"code": 404, "message": "stock not found", "kind": "stock_not_found"});
         assert_eq!(body(catalog.get(path).await).await, json!({ "error": error }));
     }
-    let cases = [
-        ("/stocks/%00", 400),
-        ("/stocks/..%2Fx", 400),
-        ("/stocks/%ff", 400),
-        ("/stocks/GameStart?consistency=maybe", 400),
-        ("/stocks?limit=0", 400),
-        ("/stocks?limit=1001", 400),
-        ("/stocks?after=%23", 400),
-        ("/stocks?after=&prefix=%23", 200),
-        ("/query", 400),
-        ("/nothing", 404),
-    ];
-    for (path, status) in cases {
-        assert_eq!(catalog.get(path).await.status(), status, "{path}");
+    let too_many = format!("/stocks?limit={}", PAGE_STOCKS_MAX + 1);
+    let bad_limit = format!("limit: expected 1 to {PAGE_STOCKS_MAX}");
+    for (path, reason) in [
+        ("/stocks/%00", "stock name must be 1 to 64 letters"),
+        ("/stocks/..%2Fx", "stock name must not contain '../'"),
+        ("/stocks/%ff", "Invalid UTF-8"),
+        ("/stocks/GameStart?consistency=maybe", "consistency: "),
+        ("/stocks?limit=0", &bad_limit),
+        (&too_many, &bad_limit),
+        ("/stocks?after=%23", "after: stock name must be"),
+        ("/query", "missing field `stock_name`"),
+    ] {
+        expect_error(catalog.get(path).await, 400, "invalid_request", reason).await;
     }
+    assert_eq!(body(catalog.get("/stocks?after=&prefix=%23").await).await, json!({"data": [], "next_after": null}));
+    expect_error(catalog.get("/nothing").await, 404, "not_found", "path not found").await;
     // The route for frontends has no description against which its responses could be checked.
     let caller = Caller::new();
     let url = format!("{}/link", catalog.url);
-    assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 400);
-    assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 405);
+    expect_error(caller.http().get(&url).send().await.unwrap(), 400, "invalid_request", "expected an upgrade").await;
+    let posted = caller.http().post(&url).json(&()).send().await.unwrap();
+    expect_error(posted, 405, "method_not_allowed", "method not allowed").await;
 
     let gap = PublishBatch { previous: 50, through: 51, changes: Vec::new() };
     let reply = cluster.leader.send(&gap).await.unwrap();
@@ -156,13 +171,14 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
     let refused = || async { Some(catalog.get("/stocks/GameStart").await).filter(|answer| answer.status() == 503) };
     let answer = eventually("the lease has expired", refused).await;
     assert_eq!(header(&answer, "retry-after"), "1");
-    assert_eq!(body(answer).await["error"]["kind"], "no_leader");
+    let no_lease = "the catalog has no lease from an order leader";
+    expect_error(answer, 503, "no_leader", no_lease).await;
     for path in ["/stocks", "/stocks/nope", "/query?stock_name=GameStart", "/readyz"] {
-        assert_eq!(catalog.get(path).await.status(), 503, "{path}");
+        expect_error(catalog.get(path).await, 503, "no_leader", no_lease).await;
     }
     let stale = catalog.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!(header(&stale, "x-consistency"), "stale");
-    assert_eq!(catalog.get("/stocks/nope?consistency=stale").await.status(), 404);
+    expect_error(catalog.get("/stocks/nope?consistency=stale").await, 404, "stock_not_found", "stock not found").await;
     assert_eq!(catalog.get("/livez").await.status(), 200);
     catalog.stop().await;
 }
@@ -227,46 +243,49 @@ async fn listing_changes_go_through_the_order_log() {
     let removed = catalog.post_json("/admin/stocks", r#"{"name":"New","action":"remove"}"#).await;
     assert_eq!(body(removed).await["data"]["stock_version"], 3);
     for path in ["/stocks/New", "/query?stock_name=New"] {
-        assert_eq!(catalog.get(path).await.status(), 404, "{path}");
+        expect_error(catalog.get(path).await, 404, "stock_not_found", "stock not found").await;
     }
     assert_eq!(body(catalog.get("/stocks").await).await["data"].as_array().unwrap().len(), 2);
     let again = catalog.post_json("/admin/stocks", r#"{"name":"New","action":"list","price":2,"quantity":3}"#).await;
     assert_eq!(body(again).await["data"]["stock_version"], 4);
 
-    let cases = [
-        (r#"{"name":"New","action":"list","price":1,"quantity":1}"#, 409),
-        (r#"{"name":"Newer","action":"list","price":1,"quantity":0,"max_quantity":0}"#, 400),
-        (r#"{"name":"New","action":"remove","quantity":1}"#, 400),
-        (r#"{"name":"nope","action":"restock","quantity":1}"#, 404),
-        (r#"{"name":"New","action":"restock","quantity":0}"#, 400),
-        (r#"{"name":"New","action":"restock","quantity":1,"price":1}"#, 400),
-        (r#"{"name":"New","action":"reprice"}"#, 400),
-        (r#"{"name":"..","action":"list","price":1,"quantity":1}"#, 400),
-        (r#"{"name":"New","action":"reprice","price":1,"version":4}"#, 400),
-        (r#"{"name":"New","action":"restock","quantity":1,"sellers":"nobody"}"#, 400),
-        (r#"{"name":"New","action":"lower","quantity":0}"#, 400),
-        (r#"{"name":"New","action":"lower","quantity":4}"#, 409),
-        (r#"{"name":"New","action":"lower","quantity":1,"version":3}"#, 412),
-        (r#"{"name":"New","action":"set","version":4}"#, 400),
-        (r#"{"name":"New","action":"set","max_per_account":0}"#, 400),
-        (r#"{"name":"New","action":"set","max_quantity":2}"#, 409),
+    let rejected = [
+        (r#"{"name":"New","action":"list","price":1,"quantity":1}"#, 409, "already_listed", "already listed"),
+        (r#"{"name":"nope","action":"restock","quantity":1}"#, 404, "stock_not_found", "stock not found"),
+        (r#"{"name":"New","action":"lower","quantity":4}"#, 409, "insufficient_quantity", "3 available"),
+        (r#"{"name":"New","action":"lower","quantity":1,"version":3}"#, 412, "stock_changed", "its version is 4"),
+        (r#"{"name":"New","action":"set","max_quantity":2}"#, 409, "quantity_limit", "the maximum is 2"),
     ];
-    for (request, status) in cases {
-        let answer = catalog.post_json("/admin/stocks", request).await;
-        assert_eq!(answer.status(), status, "{request}");
-        assert_eq!(body(answer).await["error"]["outcome"], "not_applied", "{request}");
+    for (request, status, kind, reason) in rejected {
+        let error = expect_error(catalog.post_json("/admin/stocks", request).await, status, kind, reason).await;
+        assert_eq!(error["outcome"], "not_applied", "{request}");
     }
+    let invalid = [
+        (r#"{"name":"Newer","action":"list","price":1,"quantity":0,"max_quantity":0}"#, "must be null or from 1"),
+        (r#"{"name":"New","action":"remove","quantity":1}"#, "the action 'remove' needs"),
+        (r#"{"name":"New","action":"restock","quantity":0}"#, "the action 'restock' needs"),
+        (r#"{"name":"New","action":"restock","quantity":1,"price":1}"#, "the action 'restock' needs"),
+        (r#"{"name":"New","action":"reprice"}"#, "the action 'reprice' needs"),
+        (r#"{"name":"..","action":"list","price":1,"quantity":1}"#, "must contain a letter or a digit"),
+        (r#"{"name":"New","action":"reprice","price":1,"version":4}"#, "the action 'reprice' needs"),
+        (r#"{"name":"New","action":"restock","quantity":1,"sellers":"nobody"}"#, "the action 'restock' needs"),
+        (r#"{"name":"New","action":"lower","quantity":0}"#, "the action 'lower' needs"),
+        (r#"{"name":"New","action":"set","version":4}"#, "the action 'set' needs"),
+        (r#"{"name":"New","action":"set","max_per_account":0}"#, "must be null or from 1"),
+    ];
     // These have a key, or cannot be read to find out.
-    for request in [
-        r#"{"name":"New","action":"reprice","key":"k"}"#,
-        r#"{"name":"New","action":"restock","quantity":-1}"#,
-        r#"{"name":"New","action":"list","price":1.234,"quantity":1}"#,
-        r#"{"name":"../x","action":"reprice","price":1}"#,
-        r#"{"name":"New","action":"reprice","price":1,"extra":1}"#,
-    ] {
-        let answer = catalog.post_json("/admin/stocks", request).await;
-        assert_eq!(answer.status(), 400, "{request}");
-        assert_eq!(body(answer).await["error"]["outcome"], "unknown", "{request}");
+    let maybe_retries = [
+        (r#"{"name":"New","action":"reprice","key":"k"}"#, "the action 'reprice' needs"),
+        (r#"{"name":"New","action":"restock","quantity":-1}"#, "expected a whole number, got -1"),
+        (r#"{"name":"New","action":"list","price":1.234,"quantity":1}"#, "decimal"),
+        (r#"{"name":"../x","action":"reprice","price":1}"#, "must not contain '../'"),
+        (r#"{"name":"New","action":"reprice","price":1,"extra":1}"#, "unknown field `extra`"),
+    ];
+    for (cases, outcome) in [(&invalid[..], "not_applied"), (&maybe_retries, "unknown")] {
+        for (request, reason) in cases {
+            let answer = catalog.post_json("/admin/stocks", request).await;
+            assert_eq!(expect_error(answer, 400, "invalid_request", reason).await["outcome"], outcome, "{request}");
+        }
     }
     catalog.stop().await;
 }
@@ -288,6 +307,33 @@ async fn the_key_of_a_listing_change_may_be_in_the_header() {
     let same = restock("op-7", r#","key":"op-7""#).await;
     assert_eq!((same.status().as_u16(), header(&same, "idempotency-key")), (200, "op-7"));
     let different = restock("op-7", r#","key":"op-8""#).await;
-    assert_eq!(different.status(), 400);
+    expect_error(different, 400, "invalid_request", "the idempotency keys in the header and in the body differ").await;
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn with_tokens_only_an_admin_changes_stocks_at_the_catalog() {
+    let folder = tempfile::tempdir().unwrap();
+    let tokens = folder.path().join("tokens.toml");
+    let entry = |scope: &str| format!("[[token]]\nname = {scope:?}\nhash = {:?}\nscopes = [{scope:?}]\n", hash(scope));
+    std::fs::write(&tokens, ["read", "trade", "manage", "admin"].map(entry).concat()).unwrap();
+    let mut cluster = Cluster::start().await;
+    cluster.config.auth = Some(AuthConfig { tokens: tokens.display().to_string(), anonymous_reads: true });
+    let data = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(data.path()).await;
+    catalog.until_listed().await;
+    let restock = || {
+        let request = Caller::new().http().post(format!("{}/admin/stocks", catalog.url));
+        request.json(&json!({"name": "BoarCo", "action": "restock", "quantity": 5}))
+    };
+    expect_error(restock().send().await.unwrap(), 401, "unauthenticated", "missing token").await;
+    let with = async |token: &str| restock().bearer_auth(token).send().await.unwrap();
+    expect_error(with("stranger").await, 401, "unauthenticated", "the token is invalid").await;
+    for token in ["read", "trade", "manage"] {
+        expect_error(with(token).await, 403, "forbidden", &format!("the token '{token}' lacks the scope 'admin'"))
+            .await;
+    }
+    assert_eq!(with("admin").await.status(), 200);
+    assert_eq!(quantity(&catalog, "/stocks/BoarCo").await, 15, "only one request was applied");
     catalog.stop().await;
 }

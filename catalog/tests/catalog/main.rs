@@ -2,4 +2,5 @@
 
 mod description;
 mod http;
+mod limits;
 mod support;

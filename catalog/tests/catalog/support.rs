@@ -78,6 +78,8 @@ pub(crate) struct FakeLeader {
     lease: Duration,
     stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
+    /// The names in each request with listing changes.
+    pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
     /// The newest connection of the catalog, and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
@@ -96,14 +98,19 @@ impl FakeLeader {
 
     /// Commits and publishes a purchase.
     pub(crate) async fn buy(&self, name: &str, quantity: u64) -> PublishReply {
-        let change = self.change(name.parse().unwrap(), |stock| {
+        self.buy_each(&[name.parse().unwrap()], quantity).await
+    }
+
+    /// Commits and publishes a purchase of each stock, as one entry. The names must be sorted.
+    pub(crate) async fn buy_each(&self, names: &[StockName], quantity: u64) -> PublishReply {
+        let buy = |stock: Option<&Stock>| {
             let mut stock = *stock.unwrap();
             stock.on_hand -= quantity;
             stock.trade_volume += quantity;
             stock.version += 1;
             Ok(stock)
-        });
-        self.publish(vec![change.unwrap()]).await
+        };
+        self.publish(names.iter().map(|name| self.change(*name, buy).unwrap()).collect()).await
     }
 
     /// Commits changes as one entry and publishes it.
@@ -191,11 +198,14 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
 }
 
 async fn take_listings(leader: &FakeLeader, operations: Vec<Operation>) -> Submitted {
+    let mut names = Vec::new();
     let decide = |operation: &Operation| {
         let Operation::Listing(listing) = operation else { panic!("not a listing change: {operation:?}") };
+        names.push(listing.name);
         leader.change(listing.name, |stock| decide_listing(stock, 0, listing))
     };
     let results: Vec<_> = operations.iter().map(decide).collect();
+    leader.listed.lock().push(names);
     let reply = leader.publish(StockChange::merge(results.iter().flatten().copied())).await;
     let decisions = results.into_iter().map(|result| match result {
         Ok(change) => Decision::Fresh(Outcome::Listed {
@@ -263,7 +273,9 @@ impl RunningCatalog {
 /// A fake leader, the only voter, and its configuration.
 pub(crate) struct Cluster {
     pub leader: Arc<FakeLeader>,
-    config: Arc<ClusterConfig>,
+    pub config: ClusterConfig,
+    /// The text of the stocks file.
+    pub stocks: String,
 }
 
 impl Cluster {
@@ -282,6 +294,7 @@ impl Cluster {
             lease: Duration::from_millis(lease_ms),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
+            listed: Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
         });
         let routes =
@@ -295,7 +308,7 @@ impl Cluster {
         };
         let leases = format!("[leases]\nttl_ms = {ttl_ms}\nrenew_ms = 50\n");
         let text = leases + &replica(3, &*leader.address);
-        Self { leader, config: Arc::new(ClusterConfig::parse(&text).unwrap()) }
+        Self { leader, config: ClusterConfig::parse(&text).unwrap(), stocks: STOCKS.into() }
     }
 
     pub(crate) async fn catalog(&self, data: &Path) -> RunningCatalog {
@@ -303,8 +316,8 @@ impl Cluster {
         let url = format!("http://{}", listener.local_addr().unwrap());
         self.leader.catalog.lock().await.take();
         let shutdown = CancellationToken::new();
-        let options = Options { data: data.to_owned(), stocks: parse_stocks(STOCKS).unwrap() };
-        let task = tokio::spawn(run(listener, Arc::clone(&self.config), options, shutdown.clone()));
+        let options = Options { data: data.to_owned(), stocks: parse_stocks(&self.stocks).unwrap() };
+        let task = tokio::spawn(run(listener, Arc::new(self.config.clone()), options, shutdown.clone()));
         RunningCatalog { url, shutdown, task }
     }
 }

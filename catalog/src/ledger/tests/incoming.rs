@@ -1,7 +1,7 @@
 //! Which batches and inventories enter the copy (R9).
 
 use bazaar_protocol::{
-    ErrorKind,
+    ApiError,
     internal::{InventorySnapshot, PublishBatch},
 };
 use bazaar_shop::{
@@ -66,10 +66,8 @@ fn impossible_numbers_never_enter_the_copy() {
     ] {
         let change = StockChange { previous_version: Some(1), stock };
         assert_eq!(ledger().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
-        assert_eq!(
-            ledger().accepts_inventory(&inventory(11, vec![stock])).unwrap_err().kind,
-            ErrorKind::InvalidRequest
-        );
+        let refusal = ApiError::invalid("invalid inventory: a number of stock A is out of range");
+        assert_eq!(ledger().accepts_inventory(&inventory(11, vec![stock])), Err(refusal));
     }
 }
 
@@ -78,15 +76,26 @@ fn the_number_of_stocks_is_limited() {
     // The copy has two stocks, so the last of these is one too many.
     let new: Vec<_> = (1..STOCKS_MAX).map(|number| change(&format!("S{number:06}"), None, 1)).collect();
     assert_eq!(ledger().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
-    assert!(ledger().accepts_inventory(&inventory(11, vec![new[0].stock; STOCKS_MAX + 1])).is_err());
+    let fitting = &new[..new.len() - 1];
+    let all = changed(11, fitting.iter().map(|change| change.stock).collect());
+    assert!(ledger().check_batch(&batch(10, 11, fitting)) == Ok(BatchVerdict::Apply(all)));
+    let accepts = |count| ledger().accepts_inventory(&inventory(11, vec![new[0].stock; count]));
+    let refusal = format!("the inventory has {} stocks, but at most {STOCKS_MAX} are allowed", STOCKS_MAX + 1);
+    assert_eq!([STOCKS_MAX, STOCKS_MAX + 1].map(accepts), [Ok(true), Err(ApiError::invalid(refusal))]);
 }
 
 #[test]
 fn a_batch_that_contradicts_itself_is_rejected() {
     let a = change("A", Some(1), 2);
     let b = change("B", Some(1), 2);
-    for batch in [batch(10, 9, &[]), batch(10, 10, &[a]), batch(10, 11, &[b, a]), batch(10, 11, &[a, a])] {
-        assert_eq!(ledger().check_batch(&batch).unwrap_err().kind, ErrorKind::InvalidRequest, "{batch:?}");
+    let unsorted = "expected one change for each stock, sorted by name";
+    for (batch, reason) in [
+        (batch(10, 9, &[]), "it starts after index 10 and ends at 9"),
+        (batch(10, 10, &[a]), "it starts after index 10 and ends at 10"),
+        (batch(10, 11, &[b, a]), unsorted),
+        (batch(10, 11, &[a, a]), unsorted),
+    ] {
+        assert_eq!(ledger().check_batch(&batch), Err(ApiError::invalid(format!("invalid batch: {reason}"))));
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod incoming;
 
-use bazaar_shop::Cents;
+use bazaar_shop::{Cents, limits::STOCKS_MAX};
 
 use super::*;
 
@@ -163,6 +163,24 @@ fn only_stocks_that_a_frontend_has_fetched_since_their_last_invalidation_are_inv
     ledger.acknowledge(cache, Vec::new());
     assert!(exposes(&mut ledger, 2_000));
     assert_eq!(change(&mut ledger, 12, &["A", "B"]), []);
+}
+
+#[test]
+fn a_change_of_all_stocks_of_the_largest_shop_invalidates_and_exposes_each_of_them() {
+    let old: Vec<Stock> = (0..STOCKS_MAX).map(|number| stock(&format!("S{number:06}"), 100, 1)).collect();
+    let new: Vec<Stock> = old.iter().map(|stock| Stock { on_hand: 90, version: 2, ..*stock }).collect();
+    let names: Vec<StockName> = old.iter().map(|stock| stock.name).collect();
+    let mut ledger = leased_ledger();
+    ledger.begin(bazaar_protocol::internal::InventorySnapshot { index: 11, stocks: old }.into());
+    assert!(exposes(&mut ledger, 2_000));
+    let cache = frontend(&mut ledger, &Vec::from_iter(names.iter().map(StockName::as_str)));
+    let last = names[STOCKS_MAX - 1];
+    assert!(ledger.begin(changed(12, new.clone())) == [(cache, InvalidatedStocks::Named(names))]);
+    assert!(!fetch(&mut ledger, cache, last.as_str()).cacheable);
+    assert!(!exposes(&mut ledger, 2_000));
+    ledger.acknowledge(cache, Vec::new());
+    assert!(exposes(&mut ledger, 2_000));
+    assert!(ledger.stocks.values().eq(&new));
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! More stocks than one request, one page or one message takes.
+
+use std::sync::Arc;
+
+use bazaar_protocol::{
+    internal::{CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, InvalidatedStocks, PREFETCHES_MAX},
+    limits::{PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
+};
+use bazaar_server::{Caller, link::Link};
+use bazaar_shop::{StockName, limits::STOCK_NAME_BYTES_MAX};
+use bazaar_test_support::wait::WAIT_MAX;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::support::{Cluster, RunningCatalog};
+
+/// More than twice any of the limits.
+const STOCKS: usize = 2 * PAGE_STOCKS_MAX + 1;
+
+/// Names of the greatest length, which make the largest messages. They are sorted.
+fn names() -> Vec<StockName> {
+    (0..STOCKS).map(|number| format!("{number:0STOCK_NAME_BYTES_MAX$}").parse().unwrap()).collect()
+}
+
+async fn with_many_stocks() -> (Cluster, RunningCatalog, TempDir) {
+    let mut cluster = Cluster::start().await;
+    cluster.stocks =
+        names().iter().map(|name| format!("[[stock]]\nname = \"{name}\"\nprice = 1\nquantity = 9\n")).collect();
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_ready().await;
+    (cluster, catalog, folder)
+}
+
+/// Returns the names in a list and its `next_after`. Checking so long a list against the API description takes long.
+async fn list(catalog: &RunningCatalog, query: &str) -> (Vec<StockName>, Value) {
+    let response = Caller::new().http().get(format!("{}/stocks?{query}", catalog.url)).send().await.unwrap();
+    let body: Value = response.json().await.unwrap();
+    let name = |stock: &Value| stock["name"].as_str().unwrap().parse().unwrap();
+    (body["data"].as_array().unwrap().iter().map(name).collect(), body["next_after"].clone())
+}
+
+async fn receive(link: &mut Link<FrontendToCatalog, CatalogToFrontend>) -> Option<CatalogToFrontend> {
+    timeout(WAIT_MAX, link.receive()).await.expect("a message or the end in time").map(|(message, _)| message)
+}
+
+#[tokio::test]
+async fn a_long_stocks_file_is_listed_in_several_requests_and_survives_a_restart() {
+    let (cluster, catalog, folder) = with_many_stocks().await;
+    let requests = cluster.leader.listed.lock().clone();
+    assert!(requests.len() >= 3, "{} requests", requests.len());
+    assert_eq!(requests.concat(), names());
+    assert_eq!(list(&catalog, "").await, (names(), Value::Null));
+    catalog.stop().await;
+    let catalog = cluster.catalog(folder.path()).await;
+    assert_eq!(list(&catalog, "consistency=stale").await, (names(), Value::Null));
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn the_pages_of_stocks_have_every_stock_once() {
+    let (_cluster, catalog, _folder) = with_many_stocks().await;
+    let names = names();
+    for (limit, size) in [(String::new(), PAGE_STOCKS_DEFAULT), (format!("&limit={PAGE_STOCKS_MAX}"), PAGE_STOCKS_MAX)]
+    {
+        let mut after = String::new();
+        for page in names.chunks(size) {
+            let next = page.last().filter(|last| Some(*last) != names.last());
+            assert_eq!(list(&catalog, &format!("after={after}{limit}")).await, (page.to_vec(), json!(next)));
+            after = page[page.len() - 1].to_string();
+        }
+    }
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation_of_all_that_it_has() {
+    let (cluster, catalog, _folder) = with_many_stocks().await;
+    let names = names();
+    let mut link = catalog.connect().await;
+    for part in names.chunks(FETCHES_MAX) {
+        link.send(&FrontendToCatalog::Fetch(part.iter().map(|&name| Fetch { name, for_cache: true }).collect()), None);
+        let Some(CatalogToFrontend::Fetched(readings)) = receive(&mut link).await else { panic!("no stocks") };
+        assert_eq!(Vec::from_iter(readings.iter().map(|reading| reading.value.unwrap().name)), part);
+        assert!(readings.iter().all(|reading| reading.cacheable));
+    }
+    // The second change invalidates exactly the stocks that the first one has prefetched.
+    let prefetch = &names[..PREFETCHES_MAX];
+    for (cached, on_hand) in [(&names[..], 8), (prefetch, 7)] {
+        let (leader, changed) = (Arc::clone(&cluster.leader), names.clone());
+        let publish = tokio::spawn(async move { leader.buy_each(&changed, 1).await });
+        let invalidation = CatalogToFrontend::Invalidate(InvalidatedStocks::Named(cached.to_vec()));
+        assert_eq!(receive(&mut link).await, Some(invalidation));
+        link.send(&FrontendToCatalog::Acknowledge { prefetch: prefetch.to_vec() }, None);
+        let Some(CatalogToFrontend::Prefetched(stocks)) = receive(&mut link).await else { panic!("no prefetch") };
+        assert_eq!(Vec::from_iter(stocks.iter().map(|stock| stock.name)), prefetch);
+        assert!(stocks.iter().all(|stock| stock.on_hand == on_hand));
+        publish.await.unwrap();
+    }
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_message_with_one_name_too_many_closes_the_link_instead_of_being_cut() {
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_listed().await;
+    // The name is short, so that the number of names closes the link and not the size of the message.
+    let name: StockName = "BoarCo".parse().unwrap();
+    for (extra, is_answered) in [(0, true), (1, false)] {
+        for message in [
+            FrontendToCatalog::Fetch(vec![Fetch { name, for_cache: false }; FETCHES_MAX + extra]),
+            FrontendToCatalog::Acknowledge { prefetch: vec![name; PREFETCHES_MAX + extra] },
+        ] {
+            let mut link = catalog.connect().await;
+            link.send(&message, None);
+            assert_eq!(receive(&mut link).await.is_some(), is_answered);
+        }
+    }
+    catalog.stop().await;
+}
