@@ -278,3 +278,97 @@ impl Publishing {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::{Router, extract::Request, routing::get};
+    use bazaar_protocol::{
+        config::LeaseConfig,
+        internal::{CatalogHello, Protocol},
+    };
+    use bazaar_server::{
+        HttpLimits,
+        link::{Dialer, Hello, Link},
+        security::tls::{Connector, Identity},
+        serve,
+    };
+    use bazaar_shop::digest::StocksChecksum;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::state_machine::tests::{list_many, open};
+
+    /// The catalog's end of the link to a publish task.
+    struct Catalog(Link<CatalogToReplica, ReplicaToCatalog>);
+
+    impl Catalog {
+        /// Starts the publish task of a leader with this state, and connects to it.
+        async fn connect(state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
+            let clock = Clock::start();
+            let gate = Arc::new(Gate::new(LeaseConfig::default(), Arc::clone(state), clock));
+            gate.set_term(Some(1));
+            let (holder, links) = CatalogHolder::new(LeaseConfig::default(), clock);
+            let task = PublishTask {
+                state: Arc::clone(state),
+                gate: Arc::clone(&gate),
+                holder: Arc::clone(&holder),
+                grant: Box::new(|_| None),
+                confirmed_at: Box::new(|| None),
+                clock,
+            };
+            tokio::spawn(task.run(links, CancellationToken::new()));
+            let accept = async move |request: Request| {
+                let (response, link) =
+                    Hello::<CatalogHello>::of(&request, Identity::Replica(1), "c").unwrap().accept("c");
+                holder.connect(1, link).unwrap();
+                response
+            };
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let routes = Router::new().route(CatalogHello::PATH, get(accept));
+            tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+            let mut dialer = Dialer::new(Connector::default(), Identity::Catalog, Identity::Replica(1), address);
+            let mut catalog = Self(dialer.dial(CatalogHello { incarnation: 1 }, Some("c")).await.unwrap());
+            assert!(
+                matches!(catalog.receive().await, ReplicaToCatalog::Batch { batch, .. } if batch == PublishBatch::empty())
+            );
+            (catalog, gate)
+        }
+
+        async fn receive(&mut self) -> ReplicaToCatalog {
+            tokio::time::timeout(Duration::from_secs(60), self.0.receive()).await.unwrap().unwrap().0
+        }
+
+        /// Reports that the copy is at `index`, and returns the leader's next message.
+        async fn reply(&mut self, index: u64, checksum: StocksChecksum) -> ReplicaToCatalog {
+            let reply = PublishReply { applied: index, exposed: index, checksum, needs_inventory: false };
+            self.0.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+            self.receive().await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_catalog_that_is_far_behind_gets_every_change_in_batches_or_the_whole_inventory() {
+        let (folder, state) = open();
+        list_many(&state, 2 * PUBLISH_CHANGES_MAX + 1, PUBLISH_CHANGES_MAX / 2);
+        let inventory = state.inventory_snapshot().unwrap();
+        let (mut catalog, gate) = Catalog::connect(&state).await;
+        let mut copy = Vec::new();
+        for (previous, through) in [(0, 2), (2, 4), (4, 5)] {
+            let sent = catalog.reply(previous, StocksChecksum::of(&copy)).await;
+            let ReplicaToCatalog::Batch { batch, .. } = sent else { panic!("no batch follows entry {previous}") };
+            assert_eq!((batch.previous, batch.through, gate.catalog_exposed()), (previous, through, previous));
+            copy.extend(batch.changes.iter().map(|change| change.stock));
+        }
+        assert!(copy == inventory.stocks);
+
+        // A replica that has installed a snapshot does not know the changes before it.
+        let (_other, installed) = open();
+        let snapshot = folder.path().join("sent");
+        state.flush_db().unwrap().checkpoint(&snapshot).unwrap();
+        installed.install(&snapshot, state.summary().position.last_applied).unwrap();
+        let (mut catalog, gate) = Catalog::connect(&installed).await;
+        assert!(catalog.reply(4, state.checksum_at(4).unwrap()).await == ReplicaToCatalog::Inventory(inventory));
+        assert_eq!(gate.catalog_exposed(), 0);
+    }
+}

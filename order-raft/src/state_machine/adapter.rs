@@ -29,7 +29,7 @@ use crate::{
 /// and not a size, because an entry of a few bytes can confirm thousands of basket lines.
 const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
 /// The maximum number of entries that are taken from openraft's stream at once.
-const APPLY_ENTRIES_MAX: usize = 32;
+pub(super) const APPLY_ENTRIES_MAX: usize = 32;
 /// Pause after the first failed attempt to create a snapshot. Each further pause is twice as long.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);

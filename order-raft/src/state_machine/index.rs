@@ -27,12 +27,12 @@ const BY_STOCK: u8 = b's';
 const BY_ACCOUNT: u8 = b'a';
 /// The maximum number of orders that one step indexes. An event that is not an order counts once for each stock that it
 /// changes.
-const STEP_ORDERS_MAX: usize = 32_768;
+pub(super) const STEP_ORDERS_MAX: usize = 32_768;
 /// The maximum number of order or event numbers that one index row lists.
-const ROW_ORDERS_MAX: usize = 1_024;
+pub(super) const ROW_ORDERS_MAX: usize = 1_024;
 /// A query first brings the index up to date. If the index lacks more events than this, the query does without it or
 /// gives up.
-const LAG_ORDERS_MAX: u64 = 262_144;
+pub(super) const LAG_ORDERS_MAX: u64 = 262_144;
 /// The maximum number of orders that one query examines. A query for an account and a stock reads the account's orders
 /// and skips those of other stocks, so without a limit it could run for long.
 pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
@@ -163,7 +163,7 @@ impl Index {
 }
 
 /// How far the feed has been indexed.
-fn progress(db: &StateDb) -> Result<Progress, Fault> {
+pub(super) fn progress(db: &StateDb) -> Result<Progress, Fault> {
     Ok(db.row(PROGRESS_KEY)?.unwrap_or_default())
 }
 

@@ -35,7 +35,7 @@ const POSITIONS: &str = "positions match orders and holds";
 /// The first pass has 2 to the power of this many buckets for each invariant.
 const BUCKET_BITS: u32 = 14;
 /// For each invariant, the second pass examines at most this many of the buckets that show a difference.
-const SEARCHED_BUCKETS_MAX: usize = 10;
+pub(super) const SEARCHED_BUCKETS_MAX: usize = 10;
 
 /// One fact that is stored in a row and can also be derived from other rows. Its value is a quantity, or a hash of the
 /// fields that must be equal.

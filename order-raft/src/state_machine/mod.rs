@@ -46,7 +46,7 @@ pub mod salvage;
 pub mod snapshot;
 pub mod store;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 

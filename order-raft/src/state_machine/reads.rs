@@ -18,7 +18,7 @@ use super::{ReplicatedState, feed, index_of, recent::RecentRange, store::ROWS};
 use crate::raft::fault::Fault;
 
 /// A page of changed stocks ends with the log entry that brings it to this many changes.
-const QUERY_CHANGES_MAX: usize = 16_384;
+pub(super) const QUERY_CHANGES_MAX: usize = 16_384;
 
 impl ReplicatedState {
     /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows. The

@@ -161,14 +161,21 @@ mod tests {
         let mut recent = RecentChanges::starting_at(0, StocksChecksum::default());
         recent.extend((1..=3).map(|n| entry(n, &[change(0, n, n + 1), change(1, n, n + 1)])), 3);
         assert_eq!(after(&recent, 0, 3), Some((vec![change(0, 1, 3), change(1, 1, 3)], 2)));
+        assert_eq!(after(&recent, 2, 3), Some((vec![change(0, 3, 4), change(1, 3, 4)], 3)));
     }
 
     #[test]
     fn removed_entries_are_never_skipped() {
         let mut recent = RecentChanges::starting_at(10, StocksChecksum::default());
         assert_eq!(after(&recent, 9, 100), None);
-        recent.extend([entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]), entry(12, &[change(0, 2, 3)])], 12);
+        let checksum = serde_json::from_str("7").unwrap();
+        let large = RecentEntry { checksum, ..entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]) };
+        recent.extend([large, entry(12, &[change(0, 2, 3)])], 12);
         assert_eq!(after(&recent, 10, 100), None);
+        assert_eq!(
+            [10, 11, 12].map(|index| recent.checksum_at(index)),
+            [None, Some(checksum), Some(Default::default())]
+        );
         assert_eq!(after(&recent, 11, 100), Some((vec![change(0, 2, 3)], 12)));
     }
 }

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::state_machine::{
-    invariants::verify,
+    invariants::{SEARCHED_BUCKETS_MAX, verify},
     store::{ORDERS, ROWS},
 };
 
@@ -104,4 +104,18 @@ fn the_audit_finds_a_return_that_is_repriced_uncounted_or_too_large() {
         change(db, &numbered(RETURNED, 1), |returned: &mut u64| *returned = 4);
     });
     assert_eq!(too_large[0], "order 1: 4 were returned of 3");
+}
+
+#[test]
+fn the_audit_names_some_of_many_wrong_rows_and_no_others() {
+    let wrong = 1..=5 * SEARCHED_BUCKETS_MAX;
+    let found = problems(|db| {
+        for stock in wrong.clone() {
+            let key = rows::position(&ann(), &name(&format!("S{stock}")));
+            db.db().put_cf(db.family(ROWS), key, codec::encode(&AccountPosition { quantity: 1, held: 0 })).unwrap();
+        }
+    });
+    let all: Vec<_> = wrong.map(|stock| format!("account ann, stock S{stock}: quantity is 1, expected 0")).collect();
+    assert!((SEARCHED_BUCKETS_MAX..all.len()).contains(&found.len()), "{found:?}");
+    assert!(found.iter().all(|problem| all.contains(problem)), "{found:?}");
 }

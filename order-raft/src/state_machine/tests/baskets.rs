@@ -137,6 +137,8 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
     for left in [88, 0] {
         shop.apply(Vec::new());
         assert_eq!(shop.units().1, left);
+        let held = (1..=600).filter(|id| shop.read(*id).state != BasketState::Expired);
+        assert_eq!(Vec::from_iter(held), Vec::from_iter(601 - left..=600));
     }
     shop.hold(1);
 }

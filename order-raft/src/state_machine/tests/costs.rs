@@ -137,7 +137,7 @@ fn cost(state: &ReplicatedState, work: impl FnOnce() -> usize) -> [usize; 3] {
 }
 
 /// How many variants `T` has: the first code that does not begin one, whatever follows it.
-fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
+pub(super) fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
     let start = codec::encode(&());
     let is_unknown = |code: &u8| {
         let error = |rest: &[u8]| format!("{:?}", codec::decode::<T>(&[&start[..], rest].concat()));

@@ -1,6 +1,6 @@
 //! The feed: what its events say, and how queries filter and page them.
 
-use Side::{Buy, Sell};
+use Side::Buy;
 use bazaar_protocol::query::FoundEvents;
 use bazaar_shop::{
     feed::Progress,
@@ -90,21 +90,6 @@ fn a_page_leaves_out_the_events_that_are_applied_during_the_read() {
     let find = |query| numbers(&feed::find(&db, &shop.state.index, &query, end).unwrap());
     assert_eq!(find(all()), [1, 2, 3, 4, 5, 6]);
     assert_eq!(find(FindEvents { name: Some(name("A")), ..all() }), [1, 3, 5, 6]);
-}
-
-#[test]
-fn one_query_reads_a_bounded_part_of_a_long_feed() {
-    let shop = Shop::new();
-    for _ in 0..index::SEARCHED_ORDERS_MAX / 1_000 {
-        shop.basket(&[("A", Buy, 1), ("A", Sell, 1)].repeat(500), None).unwrap();
-    }
-    shop.basket(&[("B", Buy, 1)], None).unwrap();
-    let last = 3 + index::SEARCHED_ORDERS_MAX as u64;
-    assert_eq!(page(&shop, all()).1, Some(BASKET_LINES_MAX as u64));
-    // The index of the stock skips the orders of A. The index of the account has them, so that search stops early.
-    let of_b = FindEvents { name: Some(name("B")), ..all() };
-    assert_eq!(page(&shop, of_b.clone()), (vec![2, last], None));
-    assert_eq!(page(&shop, FindEvents { account: "ann".parse().ok().into(), ..of_b }), (vec![], Some(last - 1)));
 }
 
 #[test]

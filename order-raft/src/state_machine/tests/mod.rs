@@ -4,8 +4,10 @@ mod audit;
 mod baskets;
 mod costs;
 mod events;
+mod limits;
 mod open_holds;
 mod shop;
+mod shown;
 mod storage;
 
 use std::{collections::BTreeMap, ops::Bound};
@@ -35,6 +37,7 @@ use crate::{
 
 type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 
+pub(crate) const INDEX_STEP_ORDERS: usize = index::STEP_ORDERS_MAX;
 const CONFIRM: BasketAction = BasketAction::Confirm { total: None };
 
 fn log_id(index: u64) -> LogId {
@@ -49,11 +52,11 @@ fn name(text: &str) -> StockName {
     text.parse().unwrap()
 }
 
-fn key(text: &str) -> IdempotencyKey {
+pub(crate) fn key(text: &str) -> IdempotencyKey {
     text.parse().unwrap()
 }
 
-fn listing(stock: &str, quantity: u64) -> Listing {
+pub(crate) fn listing(stock: &str, quantity: u64) -> Listing {
     let change = ListingChange::List {
         price: Cents::new(1_599).unwrap(),
         quantity,
@@ -64,7 +67,7 @@ fn listing(stock: &str, quantity: u64) -> Listing {
     Listing { key: key(&format!("list-{stock}")), name: name(stock), change, reference: None }
 }
 
-fn trade(key_text: &str, stock: &str, side: Side, quantity: u64) -> Trade {
+pub(crate) fn trade(key_text: &str, stock: &str, side: Side, quantity: u64) -> Trade {
     Trade::new(key(key_text), name(stock), side, Quantity::new(quantity).unwrap())
 }
 
@@ -72,7 +75,7 @@ fn listed() -> Command {
     Command::new(vec![listing("A", 100), listing("B", 50)])
 }
 
-fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
+pub(crate) fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let folder = tempfile::tempdir().unwrap();
     let state = ReplicatedState::open(folder.path()).unwrap();
     (folder, state)
@@ -83,13 +86,37 @@ fn ordered(outcome: Outcome) -> Decision {
     Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: Timestamp::from_millis(0) }
 }
 
-fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Output, u64) {
+pub(crate) fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Output, u64) {
     let (result, shown) = state.read(&query.clone().into()).unwrap();
     (query.decode_output(&result).unwrap(), shown)
 }
 
-fn apply(state: &ReplicatedState, index: u64, command: &Command) -> Vec<Decision> {
+pub(crate) fn apply(state: &ReplicatedState, index: u64, command: &Command) -> Vec<Decision> {
     state.apply(&[&entry(index, command)]).unwrap().remove(0).decisions
+}
+
+/// Lists `count` stocks in the first entries of the log, and returns their names, which are sorted.
+pub(crate) fn list_many(state: &ReplicatedState, count: usize, per_entry: usize) -> Vec<StockName> {
+    let listings: Vec<Listing> = (0..count).map(|number| listing(&format!("S{number:06}"), 1)).collect();
+    for (index, listings) in (1..).zip(listings.chunks(per_entry)) {
+        apply(state, index, &Command::new(listings.to_vec()));
+    }
+    listings.iter().map(|listing| listing.name).collect()
+}
+
+/// Trades of A whose orders take more than two steps of a copy. Their keys are random, so they hardly compress.
+pub(crate) fn bulky_trades() -> Vec<Operation> {
+    const KEY_BYTES: usize = 7 * uuid::fmt::Simple::LENGTH;
+    let bulky = |number: usize| {
+        let key = [(); 7].map(|()| uuid::Uuid::new_v4().simple().to_string()).concat();
+        trade(&key, "A", [Side::Buy, Side::Sell][number % 2], 1).into()
+    };
+    (0..=2 * store::STEP_BYTES / KEY_BYTES).map(bulky).collect()
+}
+
+/// How many orders the index lists.
+pub(crate) fn indexed_orders(state: &ReplicatedState) -> u64 {
+    index::progress(&state.current_db()).unwrap().orders
 }
 
 #[test]

@@ -2,6 +2,12 @@
 
 use super::*;
 
+/// Checks the kind of a fault, and that its message has `reason` in it.
+#[track_caller]
+fn assert_fault(fault: &Fault, kind: FaultKind, reason: &str) {
+    assert!(fault.kind == kind && fault.message.contains(reason), "{fault:?}");
+}
+
 #[test]
 fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
     let (_folder, state) = open();
@@ -54,8 +60,9 @@ async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
     copy_folder(&sent.snapshot.path, &received.path);
     std::fs::write(folder.path().join("snapshots/draft"), "").unwrap();
     let mut machine = adapter::StateMachine::new(Arc::clone(&other));
-    machine.install_snapshot(&sent.meta, received).await.unwrap_err();
+    let error = machine.install_snapshot(&sent.meta, received).await.unwrap_err();
     let fault = other.failed().await;
+    assert_eq!(Fault::from(error), fault);
     assert!(fault.message.contains("after a restart, the replica continues"), "{fault}");
     drop((machine, other));
     assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
@@ -121,9 +128,10 @@ fn nothing_can_be_read_after_a_failed_apply() {
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     let damaged = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
-    state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(damaged) }]).unwrap_err();
-    state.read(&Query::Order(OrderByNumber(1))).unwrap_err();
-    state.flush_db().unwrap_err();
+    let fault = state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(damaged) }]).unwrap_err();
+    assert_fault(&fault, FaultKind::Incompatible, "cannot apply log entry 3");
+    assert_eq!(state.read(&Query::Order(OrderByNumber(1))).unwrap_err(), fault);
+    assert_eq!(state.flush_db().unwrap_err(), fault);
 }
 
 #[tokio::test]
@@ -131,10 +139,12 @@ async fn a_failed_flush_is_a_fault_at_the_next_write() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
     std::fs::remove_dir_all(state.generations.current().unwrap()).unwrap();
-    state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap_err();
+    let error = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap_err();
+    assert!(format!("{error:#}").contains("cannot create the checkpoint"), "{error:#}");
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
-    state.flush_db().unwrap_err();
-    assert!(state.failed().await.message.contains("cannot use the state database"));
+    let fault = state.flush_db().unwrap_err();
+    assert!(fault.message.contains("cannot use the state database") && fault.message.contains("(write)"), "{fault}");
+    assert_eq!(state.failed().await, fault);
 }
 
 #[test]
@@ -143,22 +153,52 @@ fn a_backup_that_misses_a_file_starts_a_repair() {
     apply(&state, 1, &listed());
     let generation = state.generations.current().unwrap();
     std::fs::remove_file(generation.join(std::fs::read_to_string(generation.join("CURRENT")).unwrap().trim())).unwrap();
-    assert!(state.temporary_checkpoint().is_err() && state.old_damage().is_some());
+    let fault = Fault::within(&state.temporary_checkpoint().unwrap_err()).unwrap();
+    assert_fault(&fault, FaultKind::Damaged, "MANIFEST");
+    assert_eq!(state.old_damage(), Some(fault));
 }
 
-/// On a file system without hard links, checkpoints are copies.
+/// The old state is the only one that a restart finds until the file `CURRENT` names the new one.
 #[test]
-fn a_copied_checkpoint_has_the_same_content() {
+fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
+    let [(sender, leader), (folder, state)] = [open(), open()];
+    apply(&state, 1, &listed());
+    apply(&leader, 1, &listed());
+    apply(&leader, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
+    let install = |state: &ReplicatedState| {
+        let snapshot = sender.path().join("sent");
+        leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
+        state.install(&snapshot, Some(log_id(2)))
+    };
+    let [old, new, obstacle] =
+        ["generation-1", "generation-2", "CURRENT.new"].map(|name| folder.path().join("state").join(name));
+    fs::create_dir(&obstacle).unwrap();
+    let error = install(&state).unwrap_err().to_string();
+    assert_eq!(error, format!("cannot write {}", folder.path().join("state/CURRENT").display()));
+    assert_eq!(state.applied_index(), 1);
+    drop(state);
+
+    // The start deletes every other folder, so also the obstacle.
+    let state = ReplicatedState::open(folder.path()).unwrap();
+    assert_eq!((state.applied_index(), old.exists(), new.exists()), (1, true, false));
+    install(&state).unwrap();
+    assert_eq!((state.generations.current().unwrap(), old.exists()), (new, false));
+}
+
+/// Raft purges the log up to the newest checkpoint, so that one must have its final name.
+#[test]
+fn a_checkpoint_counts_only_after_it_has_been_renamed() {
     let (folder, state) = open();
     apply(&state, 1, &listed());
-    for index in 2..40 {
-        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
-    }
-    let copy = folder.path().join("copy");
-    state.flush_db().unwrap().copy_rows(&copy).unwrap();
-    let copied = StateDb::open_read_only(&copy).unwrap();
-    assert_eq!(copied.dump().unwrap(), state.flush_db().unwrap().dump().unwrap());
-    assert_eq!(StateDb::position_in(&copy).unwrap(), state.position());
+    let checkpoint = || state.generations.make_checkpoint(&state.flush_db().unwrap());
+    let first = checkpoint().unwrap();
+    apply(&state, 2, &listed());
+    // A folder cannot be renamed to a link.
+    let name = format!("snapshots/checkpoint-{:020}-term-{:020}", 2, 1);
+    std::os::unix::fs::symlink("nowhere", folder.path().join(name)).unwrap();
+    let error = checkpoint().unwrap_err().to_string();
+    assert!(error.starts_with("cannot rename"), "{error}");
+    assert_eq!(state.generations.newest_checkpoint(), Some(first));
 }
 
 #[test]
@@ -169,7 +209,8 @@ fn a_snapshot_with_an_unexpected_position_is_rejected() {
     let received = folder.path().join("received");
     copy_folder(&path, &received);
     let before = state.inventory().unwrap();
-    assert!(state.install(&received, Some(log_id(9))).is_err());
+    let error = state.install(&received, Some(log_id(9))).unwrap_err().to_string();
+    assert_eq!(error, format!("the snapshot ends at {:?}, expected {:?}", Some(log_id(1)), Some(log_id(9))));
     assert_eq!(state.inventory().unwrap(), before);
 }
 
@@ -194,8 +235,8 @@ fn verify_detects_a_damaged_checkpoint() {
     let damage = StateDb::verify(&path).unwrap_err();
     assert!(damage.message.contains("is damaged") && damage.is_untrusted(), "{damage}");
     // The state shares that file, so a new checkpoint would be no better.
-    state.check_checkpoint(&path).unwrap_err();
-    assert!(state.old_damage().is_some() && state.fault().is_none() && path.exists());
+    assert_eq!(state.check_checkpoint(&path).unwrap_err(), damage);
+    assert_eq!((state.old_damage(), state.fault(), path.exists()), (Some(damage), None, true));
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -276,7 +317,7 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn a_snapshot_does_not_replace_orders_that_it_lacks() {
-    let [(folder, leader), (_other, witness)] = [open(), open()];
+    let [(folder, leader), (other, witness)] = [open(), open()];
     for (state, key) in [(&leader, "new"), (&witness, "forgotten")] {
         apply(state, 1, &listed());
         apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
@@ -284,9 +325,16 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
     apply(&leader, 3, &listed());
     let snapshot = folder.path().join("sent");
     let before = witness.summary();
+    witness.flush_db().unwrap();
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
     let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err();
-    assert!(witness.fault().unwrap().kind == FaultKind::Diverged && witness.summary() == before, "{error}");
+    let fault = Fault::within(&error).unwrap();
+    assert_fault(&fault, FaultKind::Diverged, "its orders differ from those of the majority");
+    assert_eq!((witness.fault(), witness.summary()), (Some(fault), before.clone()));
+    // The check comes before the switch, so a restart finds the old state too.
+    witness.save().unwrap();
+    drop(witness);
+    assert_eq!(ReplicatedState::open(other.path()).unwrap().summary(), before);
 }
 
 #[test]
@@ -295,7 +343,7 @@ fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
     fs::remove_file(checkpoint.join("CURRENT")).unwrap();
-    StateDb::verify(&checkpoint).unwrap_err();
+    assert_fault(&StateDb::verify(&checkpoint).unwrap_err(), FaultKind::Damaged, "CURRENT");
     drop(state);
     assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
 }
@@ -305,9 +353,13 @@ fn a_checkpoint_that_is_damaged_or_lost_is_replaced_without_a_repair() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
-    for lost in [&checkpoint.join("CURRENT"), &checkpoint, checkpoint.parent().unwrap()] {
+    for (lost, reason) in [
+        (checkpoint.join("CURRENT").as_path(), "CURRENT"),
+        (&checkpoint, "was deleted"),
+        (checkpoint.parent().unwrap(), "was deleted"),
+    ] {
         fs::remove_file(lost).or_else(|_| fs::remove_dir_all(lost)).unwrap();
-        state.check_checkpoint(&checkpoint).unwrap_err();
+        assert_fault(&state.check_checkpoint(&checkpoint).unwrap_err(), FaultKind::Damaged, reason);
         state.check_checkpoint(&checkpoint).unwrap();
         assert_eq!((state.old_damage(), state.fault()), (None, None));
     }
