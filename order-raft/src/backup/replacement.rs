@@ -226,3 +226,20 @@ impl Read for BodyReader {
         (&mut self.rest).reader().read(buffer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_draft_is_synced_before_it_becomes_the_replacement() {
+        let data = tempfile::tempdir().unwrap();
+        let draft = SnapshotDir { path: data.path().join(DRAFT_FOLDER) };
+        fs::create_dir(&draft.path).unwrap();
+        // Only the sync opens the files, and it cannot open this one.
+        std::os::unix::fs::symlink("nowhere", draft.path.join("file")).unwrap();
+        let error = complete(&draft, data.path()).unwrap_err();
+        assert_eq!(error.downcast_ref().map(io::Error::kind), Some(io::ErrorKind::NotFound));
+        assert!(!data.path().join(REPLACEMENT_FOLDER).exists());
+    }
+}

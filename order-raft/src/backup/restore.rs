@@ -253,3 +253,20 @@ fn sync_all(path: &Path) -> io::Result<()> {
     }
     File::open(path)?.sync_all()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_is_synced_before_it_is_moved_into_place() {
+        let data = tempfile::tempdir().unwrap();
+        let draft = DraftDir::begin(data.path()).unwrap();
+        let expected = format!("cannot sync {}", draft.path.display());
+        fs::create_dir(draft.path.join("replica-1")).unwrap();
+        // Only the sync opens the files, and it cannot open this one.
+        std::os::unix::fs::symlink("nowhere", draft.path.join("replica-1/file")).unwrap();
+        assert_eq!(draft.finish(&["replica-1".into()]).unwrap_err().to_string(), expected);
+        assert_eq!(fs::read_dir(data.path()).unwrap().count(), 0);
+    }
+}

@@ -156,8 +156,8 @@ mod tests {
         Identity::establish(folder.path(), 2, None).unwrap()
     }
 
-    fn kind(result: Result<Action, ApiError>) -> ErrorKind {
-        result.unwrap_err().kind
+    fn conflict(why: &str) -> Result<Action, ApiError> {
+        Err(ApiError::new(ErrorKind::MembershipConflict, format!("replica 2 {why}; run bazaar init again")))
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
         let mut identity = replica_2(&folder);
         let [own, other] = ["c", "d"].map(|cluster| plan(cluster, [11, identity.incarnation, 13]));
         let begin = BootstrapStep::Begin(own.clone());
-        assert_eq!(kind(check_step(&identity, &begin)), ErrorKind::MembershipConflict);
+        assert_eq!(check_step(&identity, &begin), conflict("has not agreed to this bootstrap plan yet"));
         let prepare = BootstrapStep::Prepare(own.clone());
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Prepare(own.clone()));
         identity.prepare(folder.path(), own.clone()).unwrap();
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(view(&identity, &Witnesses::default()).prepared, Some(own.clone()));
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
-            assert_eq!(kind(check_step(&identity, &step)), ErrorKind::MembershipConflict);
+            assert_eq!(check_step(&identity, &step), conflict("agreed to bootstrap with a different plan"));
         }
         assert_eq!(check_step(&identity, &begin).unwrap(), Action::Begin("c".into()));
     }
@@ -187,7 +187,7 @@ mod tests {
         let own = plan("c", [11, replica_2(&before).incarnation, 13]);
         let wiped = replica_2(&after);
         for step in [BootstrapStep::Prepare(own.clone()), BootstrapStep::Begin(own)] {
-            assert_eq!(kind(check_step(&wiped, &step)), ErrorKind::MembershipConflict);
+            assert_eq!(check_step(&wiped, &step), conflict("has a new data directory since the bootstrap began"));
         }
     }
 
@@ -200,7 +200,10 @@ mod tests {
         identity.join(folder.path(), "c".into()).unwrap();
         assert_eq!(check_step(&identity, &BootstrapStep::Begin(own)).unwrap(), Action::Nothing);
         let other = BootstrapStep::Prepare(plan("d", [11, identity.incarnation, 13]));
-        assert_eq!(kind(check_step(&identity, &other)), ErrorKind::WrongCluster);
+        assert_eq!(
+            check_step(&identity, &other),
+            Err(ApiError::new(ErrorKind::WrongCluster, "replica 2 belongs to cluster c"))
+        );
         assert_eq!(view(&identity, &Witnesses::default()).prepared, None);
     }
 

@@ -286,7 +286,8 @@ mod tests {
     fn a_change_that_cannot_be_written_has_no_effect() {
         let folder = tempfile::tempdir().unwrap();
         let mut waiting = Identity::establish(folder.path(), 2, None).unwrap();
-        waiting.join(&folder.path().join("gone"), "c".into()).unwrap_err();
+        let error = waiting.join(&folder.path().join("gone"), "c".into()).unwrap_err().to_string();
+        assert_eq!(error, format!("cannot write {}", folder.path().join("gone/identity.json").display()));
         assert_eq!(
             waiting,
             Identity::establish(folder.path(), 2, None).map(|found| Identity { starts: 1, ..found }).unwrap()

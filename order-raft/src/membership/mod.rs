@@ -78,6 +78,7 @@ mod tests {
         let joint = StoredMembership::new(None, joint);
         assert!(is_quorum(&joint, &ids(&[1, 2])));
         assert!(!is_quorum(&joint, &ids(&[2, 3])));
+        assert!(!is_quorum(&joint, &ids(&[2, 3, 4])), "a replica without a vote does not count");
         assert_eq!(quorum_value(&joint, |id| [Some(30), Some(20), Some(10)][id.replica as usize - 1]), Some(30));
         assert_eq!(quorum_value(&joint, |id| [Some(10), Some(20), None][id.replica as usize - 1]), Some(20));
         assert_eq!(quorum_value(&joint, |id| [None, Some(20), Some(10)][id.replica as usize - 1]), None);

@@ -26,7 +26,7 @@ use super::{
 use crate::raft::types::{LogId, TypeConfig};
 
 /// The maximum number of appends that have been sent to one follower and still wait for their reply.
-const PIPELINE_APPENDS_MAX: usize = 16;
+pub(super) const PIPELINE_APPENDS_MAX: usize = 16;
 /// If no entries follow a commit for this long, the follower gets the commit index in an append of its own.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// While trades go on, an append carries the commit index only once per this many bytes of entries. That is about fifty

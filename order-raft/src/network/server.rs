@@ -53,9 +53,9 @@ use crate::{
 };
 
 /// The maximum number of links that a replica accepts at a time. Each peer needs two.
-const LINKS_MAX: usize = 64;
+pub(super) const LINKS_MAX: usize = 64;
 /// The maximum number of calls from one link that are executed at the same time. Further calls wait unread.
-const CALLS_IN_FLIGHT_MAX: usize = 64;
+pub(super) const CALLS_IN_FLIGHT_MAX: usize = 64;
 /// How often a replica sends its status over a control link. The link sends its pings just as often.
 const STATUS_EVERY: Duration = Duration::from_millis(200);
 

@@ -24,8 +24,8 @@ use crate::{
 
 /// The maximum size of a chunk that a receiver accepts.
 pub(super) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
-const CHUNK_BYTES: usize = 64 * 1024;
-const CHUNKS_IN_FLIGHT_MAX: usize = 64;
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
+pub(super) const CHUNKS_IN_FLIGHT_MAX: usize = 64;
 
 /// A guard that closes the link when it is dropped, unless the transfer has succeeded. The receiver then deletes the
 /// incomplete snapshot.

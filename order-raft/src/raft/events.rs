@@ -287,6 +287,12 @@ mod tests {
         wait_for_lines(folder.path(), |lines| lines == EVENTS_MAX);
         let again = Events::open(folder.path());
         assert_eq!(again.all(), events.all());
-        assert_eq!(again.all()[0].details, EventDetails::Snapshot { index: EVENTS_MAX as u64 });
+        let newest = (EVENTS_MAX..FILE_LINES_MAX).map(|index| EventDetails::Snapshot { index: index as u64 });
+        assert!(again.all().into_iter().map(|event| event.details).eq(newest));
+        // Later events go to the new file.
+        events.note(2, EventDetails::Elected);
+        let all = events.all();
+        close(events);
+        assert_eq!(Events::open(folder.path()).all(), all);
     }
 }

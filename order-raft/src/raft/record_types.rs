@@ -81,6 +81,18 @@ mod tests {
         check(folder.path()).unwrap();
         fs::write(manifest, bytes).unwrap();
         // Without the check, this does not return.
-        assert_eq!(StateDb::verify(folder.path()).unwrap_err().kind, FaultKind::Damaged);
+        let Fault { kind, message } = StateDb::verify(folder.path()).unwrap_err();
+        assert!(kind == FaultKind::Damaged && message.ends_with("has a record of an invalid type"), "{message}");
+    }
+
+    #[test]
+    fn a_record_that_looks_recycled_is_found_in_a_later_block() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("000004.log");
+        let mut bytes = vec![0; 2 * BLOCK_BYTES as usize + HEADER_BYTES];
+        *bytes.last_mut().unwrap() = 5;
+        fs::write(&file, bytes).unwrap();
+        let expected = Fault::damaged(format!("{} has a record of an invalid type", file.display()));
+        assert_eq!(check(folder.path()), Err(expected));
     }
 }

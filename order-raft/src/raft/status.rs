@@ -142,13 +142,15 @@ mod tests {
         let now = Instant::now();
         let refused = leader(now).admit(600, now + Duration::from_millis(601)).unwrap_err();
         assert_eq!(refused.kind, ErrorKind::NoQuorum);
+        assert_eq!(refused.message, "the leader has not heard from a quorum for 601 ms; try again");
     }
 
     #[test]
     fn a_leader_that_has_not_applied_an_entry_of_its_own_term_is_not_ready() {
         let now = Instant::now();
         let elected = ReplicaStatus { own_term_applied: false, ..leader(now) };
-        assert_eq!(elected.admit(600, now).unwrap_err().kind, ErrorKind::NoLeader);
+        let bazaar_protocol::ApiError { kind, message, .. } = elected.admit(600, now).unwrap_err();
+        assert_eq!((kind, message.as_str()), (ErrorKind::NoLeader, "the new leader is not ready yet; try again"));
     }
 
     #[test]

@@ -337,4 +337,24 @@ mod tests {
             }
         }
     }
+
+    /// Without the mark, the next start would take a half-empty directory for an intact or a new one.
+    #[test]
+    fn a_part_stays_marked_as_damaged_until_its_replacement_is_in_place() {
+        for part in [Part::Log, Part::State] {
+            let root = tempfile::tempdir().unwrap();
+            let data = root.path();
+            let folder = data.join("damaged-1");
+            let fault = Fault::damaged("why");
+            part.files().iter().for_each(|name| fs::write(data.join(name), name).unwrap());
+            let replace = || {
+                assert_eq!(recorded_fault(data, part).unwrap(), Some(fault.clone()));
+                assert!(part.files().iter().all(|name| folder.join(name).exists() && !data.join(name).exists()));
+                Err(anyhow!("interrupted"))
+            };
+            let error = set_aside(data, &folder, &[part], &fault, replace).unwrap_err();
+            assert_eq!(error.root_cause().to_string(), "interrupted");
+            assert_eq!((copies(data), recorded_fault(data, part).unwrap()), (0, Some(fault)));
+        }
+    }
 }

@@ -310,3 +310,28 @@ fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path)
         ))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_identity_names_a_log_only_after_that_log_has_its_owner() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = folder.path();
+        let mut identity = Identity::establish(data, 1, Some("c")).unwrap();
+        let open = || LogStore::open(&data.join(LOG_FOLDER), |_| {}).unwrap();
+        let failed = open();
+        failed.fail(Fault::damaged("no write succeeds"));
+        assert_eq!(claim_log(&failed, &mut identity, data).await.unwrap_err().to_string(), "no write succeeds");
+        assert!(!Identity::peek(data).unwrap().has_log, "the next start would take the log for lost");
+        drop(failed);
+
+        claim_log(&open(), &mut identity, data).await.unwrap();
+        assert!(Identity::peek(data).unwrap().has_log);
+        let other = tempfile::tempdir().unwrap();
+        let empty = LogStore::open(&other.path().join(LOG_FOLDER), |_| {}).unwrap();
+        let lost = Fault::within(&claim_log(&empty, &mut identity, data).await.unwrap_err()).unwrap();
+        assert!(lost.is_untrusted() && lost.message.ends_with("its votes are lost, and it must not vote"), "{lost}");
+    }
+}

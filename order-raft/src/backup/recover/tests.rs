@@ -160,7 +160,8 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     let recovered = disks.recovers(&[&survivor], &log);
     assert_eq!((recovered.complete, recovered.unread_voters), (false, [1, 3].into()));
     assert_eq!((recovered.committed_orders, recovered.restored.orders, recovered.lost_through), (3, 8, None));
-    recover(std::slice::from_ref(&survivor), &survivor.join("new"), &config()).unwrap_err();
+    let error = recover(std::slice::from_ref(&survivor), &survivor.join("new"), &config()).unwrap_err().to_string();
+    assert!(error.ends_with("is inside a directory to recover from; choose another --data"), "{error}");
     assert!(files(&survivor) == before);
 }
 

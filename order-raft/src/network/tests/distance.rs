@@ -34,10 +34,11 @@ fn large(index: u64) -> AppendEntriesRequest<TypeConfig> {
     request
 }
 
-/// The matched index after one request; `None` after an error.
-async fn send(client: &mut PeerClient, request: AppendEntriesRequest<TypeConfig>) -> Option<u64> {
-    let mut results = client.stream_append(stream::iter([request]), option()).await.ok()?;
-    Some(results.next().await?.ok()?.ok()??.index)
+/// The matched index after one request, or else the reason.
+async fn send(client: &mut PeerClient, request: AppendEntriesRequest<TypeConfig>) -> Result<u64, String> {
+    let mut results =
+        client.stream_append(stream::iter([request]), option()).await.map_err(|error| error.to_string())?;
+    Ok(results.next().await.unwrap().unwrap().map_err(|rejection| rejection.to_string())?.unwrap().index)
 }
 
 #[tokio::test]
@@ -55,14 +56,14 @@ async fn a_late_reply_counts_for_its_own_heartbeat_and_not_for_later_ones() {
     let server = TestServer::start(peer.clone()).await;
     let peers = peers(FIRST, CLUSTER);
     let mut client = network_of(&peers).new_heartbeat_client(SERVER_ID, &server.member()).await;
-    assert_eq!(send(&mut client, commit(7)).await, None);
+    assert!(send(&mut client, commit(7)).await.unwrap_err().contains("no answer within"));
     let between = Instant::now();
-    assert_eq!(send(&mut client, commit(7)).await, None);
+    assert!(send(&mut client, commit(7)).await.unwrap_err().contains("no answer within"));
     peer.wait_for_started(2).await;
     peer.answers.add_permits(1);
     let follower = peers.get(SERVER_ID);
     eventually("the first reply counts", || follower.state().acknowledged(1).is_some()).await;
-    assert_eq!(send(&mut client, commit(7)).await, Some(7));
+    assert_eq!(send(&mut client, commit(7)).await, Ok(7));
     assert!(follower.state().acknowledged(1).unwrap().sent < between);
     assert!(follower.state().acknowledged(2).is_none());
 }
@@ -79,7 +80,7 @@ async fn a_new_leader_skips_only_entries_that_its_voter_is_known_to_have() {
         for (first, last) in [(1, 4), (5, 8)] {
             let entries = (first..=last).map(|index| blank(1, index)).collect();
             let request = AppendEntriesRequest { vote: Vote::new_committed(term, FIRST), entries, ..append(first) };
-            assert_eq!(send(&mut client, request).await, Some(last));
+            assert_eq!(send(&mut client, request).await, Ok(last));
         }
         assert_eq!(*peer.started.borrow(), sent);
     }
@@ -87,10 +88,19 @@ async fn a_new_leader_skips_only_entries_that_its_voter_is_known_to_have() {
 
 #[tokio::test]
 async fn large_entries_are_not_sent_to_a_follower_that_has_them_or_would_reject_them() {
-    for (conflict_at, matched) in [(None, Some(5)), (Some(0), None)] {
+    let conflict = StreamAppendError::<TypeConfig>::Conflict(log_id(1, 4)).to_string();
+    for (conflict_at, matched) in [(None, Ok(5)), (Some(0), Err(conflict))] {
         let peer = TestPeer { conflict_at, ..TestPeer::answering() };
         let server = TestServer::start(peer.clone()).await;
         assert_eq!(send(&mut server.client().await, large(5)).await, matched);
         assert_eq!(*peer.started.borrow(), [0, 0]);
     }
+}
+
+#[tokio::test]
+async fn large_entries_are_sent_to_a_follower_whose_log_ends_just_before_them() {
+    let peer = TestPeer { lacks: Some(log_id(1, 5)), ..TestPeer::answering() };
+    let server = TestServer::start(peer.clone()).await;
+    assert_eq!(send(&mut server.client().await, large(5)).await, Ok(5));
+    assert_eq!(*peer.started.borrow(), [0, 0, 5]);
 }

@@ -1,5 +1,7 @@
 mod distance;
+mod limits;
 mod peer;
+mod write_order;
 
 use std::{
     collections::BTreeMap,
@@ -127,24 +129,6 @@ async fn a_failed_call_returns_the_reason() {
     assert!(error.to_string().contains("the replica is stopping"), "{error}");
 }
 
-#[tokio::test]
-async fn appends_are_pipelined_and_reach_the_follower_in_order() {
-    let peer = TestPeer::paused();
-    let server = TestServer::start(peer.clone()).await;
-    let mut client = server.client().await;
-    let answers = client.stream_append(stream::iter((1..=40).map(append)), option()).await.unwrap();
-    let collecting = async { answers.map(|answer| answer.unwrap().unwrap().unwrap().index).collect::<Vec<_>>().await };
-    let following = async {
-        // Sixteen are in flight before the first answer.
-        assert_eq!(peer.wait_for_started(16).await, (1..=16).collect::<Vec<_>>());
-        peer.answers.add_permits(40);
-        peer.wait_for_started(40).await
-    };
-    let (answered, started) = tokio::join!(collecting, following);
-    assert_eq!(started, (1..=40).collect::<Vec<_>>());
-    assert_eq!(answered, (1..=40).collect::<Vec<_>>());
-}
-
 /// An append that only tells the follower the commit index.
 fn commit(index: u64) -> AppendEntriesRequest<TypeConfig> {
     let last = Some(log_id(1, index));
@@ -264,9 +248,10 @@ async fn a_peer_with_a_closed_port_is_unreachable() {
     let (_socket, member) = closed_port().await;
     let mut client = network(CLUSTER).new_client(SERVER_ID, &member).await;
     let error = client.append_entries(append(1), option()).await.unwrap_err();
-    assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");
     let stream = client.stream_append(stream::iter([append(1)]), option()).await;
-    assert!(matches!(stream.err().unwrap(), RPCError::Unreachable(_)));
+    for error in [error, stream.err().unwrap()] {
+        assert!(matches!(error, RPCError::Unreachable(_)) && error.to_string().contains("refused"), "{error:?}");
+    }
 }
 
 #[tokio::test]
@@ -281,7 +266,8 @@ async fn a_broken_connection_fails_its_calls_and_is_opened_again() {
         peer.wait_for_started(3).await;
         server.stop().await;
     });
-    assert!(matches!(first, Some(Err(RPCError::Network(_)))), "{first:?}");
+    let Some(Err(RPCError::Network(error))) = first else { panic!("{first:?}") };
+    assert!(error.to_string().contains("the link closed"), "{error}");
     assert!(answers.next().await.is_none());
     drop(answers);
 
@@ -293,32 +279,12 @@ async fn a_broken_connection_fails_its_calls_and_is_opened_again() {
 
 fn snapshot_folder() -> (tempfile::TempDir, SnapshotDir) {
     let folder = tempfile::TempDir::new().unwrap();
-    let pattern: Vec<u8> = (0..3_000_000_u32).map(|i| i.to_le_bytes()[i as usize % 3]).collect();
+    let pattern: Vec<u8> = (0..3_000_u32).map(|i| i.to_le_bytes()[i as usize % 3]).collect();
     for (name, content) in [("000012.sst", pattern.as_slice()), ("CURRENT", b"MANIFEST-1\n"), ("empty", b"")] {
         std::fs::write(folder.path().join(name), content).unwrap();
     }
     let dir = SnapshotDir { path: folder.path().to_owned() };
     (folder, dir)
-}
-
-#[tokio::test]
-async fn a_snapshot_arrives_as_it_was_sent() {
-    let peer = TestPeer::answering();
-    let server = TestServer::start(peer.clone()).await;
-    let (_folder, dir) = snapshot_folder();
-    let vote = Vote::new_committed(3, FIRST);
-    let snapshot = Snapshot { meta: meta(), snapshot: dir.clone() };
-    let mut client = server.client().await;
-    let response = client.full_snapshot(vote, snapshot, future::pending(), option()).await.unwrap();
-    assert_eq!(response.vote, vote);
-    let installed = std::mem::take(&mut *peer.installed.lock());
-    let [(found, files)] = installed.as_slice() else { panic!("{} installed", installed.len()) };
-    assert_eq!(found, &meta());
-    assert_eq!(files.keys().collect::<Vec<_>>(), ["000012.sst", "CURRENT", "empty"]);
-    for (name, content) in files {
-        assert_eq!(&std::fs::read(dir.path.join(name)).unwrap(), content, "{name}");
-    }
-    eventually("the received files are deleted", || server.incoming_folders() == 0).await;
 }
 
 #[tokio::test]
@@ -343,7 +309,8 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
     let server = TestServer::start(peer.clone()).await;
     let torn = offer(&server).await;
     call(&torn, |caller| ToPeer::SnapshotChunk("abXd".into(), caller)).await.unwrap();
-    call(&torn, ToPeer::SnapshotEnd).await.unwrap_err();
+    let error = call(&torn, ToPeer::SnapshotEnd).await.unwrap_err().to_string();
+    assert!(error.contains("'file' has 4 bytes with checksum"), "{error}");
     let again = offer_more(&server).await;
     call(&again, |caller| ToPeer::SnapshotChunk("abcd".into(), caller)).await.unwrap();
     call(&again, ToPeer::SnapshotEnd).await.unwrap();
@@ -503,7 +470,8 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let server = TestServer::start(TestPeer { conflict_at: Some(0), ..TestPeer::answering() }).await;
     let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &server.member()).await;
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(8) };
-    assert!(client.stream_append(stream::iter([heartbeat]), option()).await.is_err());
+    let error = client.stream_append(stream::iter([heartbeat]), option()).await.err().unwrap().to_string();
+    assert!(error.contains("no answer within"), "{error}");
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
     assert!(fault.message.contains("lacks entry 7") && fault.is_untrusted(), "{fault}");
 }

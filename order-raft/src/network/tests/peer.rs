@@ -46,6 +46,8 @@ pub(super) struct TestPeer {
     pub(super) answers: Arc<Semaphore>,
     /// Appends that start with this index are a conflict.
     pub(super) conflict_at: Option<u64>,
+    /// Appends that follow this entry are a conflict.
+    pub(super) lacks: Option<LogId>,
     /// The end of its log, as it reports it with a vote.
     pub(super) log_end: Option<LogId>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
@@ -65,6 +67,7 @@ impl TestPeer {
             started: watch::Sender::new(Vec::new()),
             answers: Arc::new(Semaphore::new(0)),
             conflict_at: None,
+            lacks: None,
             log_end: None,
             installed: Arc::default(),
         }
@@ -82,7 +85,7 @@ impl RaftPeer for TestPeer {
         let first = request.entries.first().map_or(0, |entry| entry.log_id.index);
         self.started.send_modify(|started| started.push(first));
         self.answers.acquire().await.unwrap().forget();
-        if self.conflict_at == Some(first) {
+        if self.conflict_at == Some(first) || self.lacks.is_some_and(|id| request.prev_log_id == Some(id)) {
             return Ok(AppendEntriesResponse::Conflict);
         }
         Ok(AppendEntriesResponse::Success)

@@ -107,6 +107,6 @@ mod tests {
         // Closing the database could write what it has in memory, so read the files while it is open.
         assert_eq!(Database::open_read_only(&path).unwrap().entries(0, 9).count(), 4);
         fs::remove_file(path.join("CURRENT")).unwrap();
-        assert!(watch.check().unwrap_err().is_untrusted());
+        assert_eq!(watch.check(), Err(damaged(&path, "its files were deleted while it was in use").into()));
     }
 }

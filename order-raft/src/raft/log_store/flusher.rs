@@ -204,7 +204,7 @@ mod tests {
         let flusher = flusher();
         let waiter = flusher.submit();
         flusher.wait_for_sync();
-        assert!(waiter.try_recv().is_err());
+        assert_eq!(waiter.try_recv().unwrap_err(), mpsc::TryRecvError::Empty);
         flusher.results.send(Ok(())).unwrap();
         waiter.recv_timeout(WAIT_MAX).unwrap().unwrap();
     }
@@ -218,7 +218,7 @@ mod tests {
         flusher.results.send(Ok(())).unwrap();
         first.recv_timeout(WAIT_MAX).unwrap().unwrap();
         flusher.wait_for_sync();
-        assert!(waiting.iter().all(|waiter| waiter.try_recv().is_err()));
+        assert!(waiting.iter().all(|waiter| matches!(waiter.try_recv(), Err(mpsc::TryRecvError::Empty))));
         flusher.results.send(Ok(())).unwrap();
         for waiter in waiting {
             waiter.recv_timeout(WAIT_MAX).unwrap().unwrap();
@@ -235,8 +235,9 @@ mod tests {
         flusher.results.send(Err(io::Error::other("input/output error").into())).unwrap();
         let error = first.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
         assert!(error.to_string().contains("input/output error"), "{error}");
-        second.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
-        flusher.submit().recv_timeout(WAIT_MAX).unwrap().unwrap_err();
+        for later in [second, flusher.submit()] {
+            assert_eq!(later.recv_timeout(WAIT_MAX).unwrap().unwrap_err().to_string(), error.to_string());
+        }
         assert_eq!(flusher.syncs.load(Ordering::SeqCst), 1);
         assert_eq!(flusher.fatal_calls.load(Ordering::SeqCst), 1);
     }
@@ -263,5 +264,19 @@ mod tests {
         for waiter in waiters {
             waiter.try_recv().unwrap().unwrap();
         }
+    }
+
+    #[test]
+    fn more_waiters_than_one_sync_serves_all_complete_in_order() {
+        let count = 2 * FLUSH_WAITERS_MAX + 3;
+        let (queue, waiters) = mpsc::channel::<Waiter>();
+        let (complete, completed) = mpsc::channel();
+        for number in 0..count {
+            let complete = complete.clone();
+            queue.send(Box::new(move |result| complete.send((number, result.is_ok())).unwrap())).unwrap();
+        }
+        drop(queue);
+        run(&waiters, &Fatal::new(|fault| panic!("{fault}")), |_| Ok(()));
+        assert!(completed.try_iter().eq((0..count).map(|number| (number, true))));
     }
 }

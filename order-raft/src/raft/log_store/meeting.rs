@@ -95,6 +95,7 @@ mod tests {
 
     #[test]
     fn a_state_of_another_history_takes_no_committed_entry() {
-        assert_eq!(Fault::from(after_meeting(log_id(3, 2)).unwrap_err()).kind, FaultKind::Diverged);
+        let expected = Fault::new(FaultKind::Diverged, "its state contradicts entry 2 of its log, which is committed");
+        assert_eq!(Fault::from(after_meeting(log_id(3, 2)).unwrap_err()), expected);
     }
 }

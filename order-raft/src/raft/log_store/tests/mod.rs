@@ -1,3 +1,7 @@
+//! Tests of the log store on a real database.
+
+mod write_order;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::type_config::TypeConfigExt;
@@ -148,16 +152,22 @@ async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
 }
 
 #[tokio::test]
-async fn a_stream_returns_every_entry_of_its_range() {
+async fn streams_pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
     let folder = TempDir::new().unwrap();
+    // Three of these fit into one step.
+    let entries = Vec::from_iter((0..11).map(|index| normal(1, index, MESSAGE_ENTRIES_BYTES_MAX / 4)));
+    append(&mut open(&folder), entries[..5].to_vec()).await;
+    // Only the entries from 5 on are in the cache.
     let mut log = open(&folder);
-    append(&mut log, (0..20).map(|index| normal(1, index, 300_000))).await;
-    drop(log);
-    let mut log = open(&folder);
-    let entries: Vec<Entry> = log.entries_stream(3..50).await.try_collect().await.unwrap();
-    assert_eq!(indexes(&entries), (3..20).collect::<Vec<_>>());
-    let none: Vec<Entry> = log.entries_stream(5..5).await.try_collect().await.unwrap();
-    assert_eq!(none, []);
+    append(&mut log, entries[5..].to_vec()).await;
+    for (start, end) in [(1, 50), (4, 9), (5, 11), (5, 5)] {
+        let streamed: Vec<Entry> = log.entries_stream(start as u64..end as u64).await.try_collect().await.unwrap();
+        assert_eq!(streamed, entries[start..end.min(entries.len())]);
+    }
+    let pages = [None, Some(2), Some(5), Some(8), Some(10)].map(|after| indexes(&log.entries(after, 100).unwrap()));
+    assert_eq!(pages, [vec![0, 1, 2], vec![3, 4, 5], vec![6, 7, 8], vec![9, 10], vec![]]);
+    let steps = std::iter::successors(Some(0), |start| log.scrub(*start).unwrap());
+    assert_eq!(Vec::from_iter(steps.take(9)), [0, 3, 6, 9, 11]);
 }
 
 #[tokio::test]
@@ -221,7 +231,7 @@ async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
     assert!(error.contains("Corruption") && fatal.lock()[0].is_untrusted(), "{error}");
     assert_eq!(fatal.lock().len(), 1);
-    log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err();
+    assert_eq!(log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err().to_string(), error);
 }
 
 fn largest_sst(folder: &Path) -> std::path::PathBuf {
@@ -265,10 +275,16 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
 
     let (sender, receiver) = TypeConfig::oneshot();
     log.append([blank(1, 0)], IOFlushed::signal(sender)).await.unwrap();
-    receiver.await.unwrap().unwrap_err();
-    log.save_vote(&Vote::new(1, RaftId::initial(1))).await.unwrap_err();
-    log.append([blank(1, 1)], IOFlushed::noop()).await.unwrap_err();
-    log.save_committed(None).await.unwrap_err();
+    for result in [
+        receiver.await.unwrap(),
+        log.save_vote(&Vote::new(1, RaftId::initial(1))).await,
+        log.append([blank(1, 1)], IOFlushed::noop()).await,
+        log.save_committed(None).await,
+    ] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("cannot sync the Raft log") && error.contains("no space left on device"), "{error}");
+    }
+    assert_eq!(SyncMark::read(&path(&folder)).unwrap(), Some(SyncMark::default()));
     assert_eq!(calls.load(Ordering::SeqCst), 1);
     assert!(message.lock().contains("no space left on device"));
 }
@@ -297,7 +313,10 @@ async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
             for bytes in [&flipped, &intact[..position]] {
                 std::fs::write(&file, bytes).unwrap();
                 let error = LogStore::open(&path(&folder), |_| {}).unwrap_err();
-                assert!(Fault::within(&error).unwrap().is_untrusted(), "byte {position}: {error}");
+                let Fault { kind, message } = Fault::within(&error).unwrap();
+                let reasons = ["was synced", "Corruption", "has a record of an invalid type"];
+                let has_reason = reasons.iter().any(|reason| message.contains(reason));
+                assert!(kind == crate::raft::fault::FaultKind::Damaged && has_reason, "byte {position}: {error}");
                 assert_eq!(std::fs::read(&file).unwrap(), bytes);
             }
         }
@@ -348,5 +367,6 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(database::Database::open(&path(&folder)).unwrap());
     drop(open(&folder));
     std::fs::remove_file(folder.path().join(SYNC_MARK_FILE)).unwrap();
-    assert!(Fault::within(&LogStore::open(&path(&folder), |_| {}).unwrap_err()).unwrap().is_untrusted());
+    let fault = Fault::within(&LogStore::open(&path(&folder), |_| {}).unwrap_err());
+    assert_eq!(fault, Some(damaged(&path(&folder), "the file 'synced' beside it is missing").into()));
 }
