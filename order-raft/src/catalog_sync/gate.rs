@@ -86,6 +86,12 @@ impl Gate {
         self.changed.subscribe()
     }
 
+    /// How many tasks watch this gate. A response counts while it waits in [`Self::pass`].
+    #[cfg(test)]
+    pub(crate) fn watchers(&self) -> usize {
+        self.changed.receiver_count()
+    }
+
     /// Grants the catalog a lease until `backed_until`. A quorum must have confirmed this leader for that time, in
     /// `term` (lease rule R1). Returns `None` if this replica no longer leads in `term`, or the time has passed.
     ///

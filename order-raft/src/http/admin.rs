@@ -43,7 +43,7 @@ use crate::{
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of log entries in a response.
-const LOG_ENTRIES_MAX: usize = 1_000;
+pub(super) const LOG_ENTRIES_MAX: usize = 1_000;
 
 type Shared = State<Arc<Admin>>;
 

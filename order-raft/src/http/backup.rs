@@ -41,9 +41,9 @@ use crate::{
 
 const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const REQUEST_BYTES_MAX: usize = 1024;
-const CHUNK_BYTES: u64 = 256 * 1024;
+pub(super) const CHUNK_BYTES: u64 = 256 * 1024;
 /// The maximum number of chunks that have been read from the disk and wait for the client to take them.
-const CHUNKS_WAITING_MAX: usize = 4;
+pub(super) const CHUNKS_WAITING_MAX: usize = 4;
 /// A stalled client is disconnected after this time, because its checkpoint occupies disk space and blocks other
 /// backups.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -33,7 +33,7 @@ use crate::node::Node;
 const LINKS_MAX: usize = 2_048;
 /// The maximum number of concurrent calls on one link. A frontend makes far fewer, because it puts its requests into
 /// batches.
-const CALLS_IN_FLIGHT_MAX: usize = 1_024;
+pub(super) const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
 /// What the handlers that accept links share.
 struct Links {

@@ -33,6 +33,8 @@ mod links;
 mod outline;
 pub mod service;
 mod submit;
+#[cfg(test)]
+mod tests;
 
 use bazaar_protocol::ErrorKind;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A follower that lacks more log entries than this cannot take over.
-const LAG_ENTRIES_MAX: u64 = 1_000;
+pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 /// How long the successor may take to receive the rest of the log. This timeout and the two below are extended by the
 /// time for the network and for the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.
-const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
+pub(super) const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A voter that takes longer to answer a heartbeat counts as down.
 const VOTER_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

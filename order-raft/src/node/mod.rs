@@ -64,6 +64,8 @@ mod repair;
 mod scrub;
 pub(crate) mod start;
 mod sweeper;
+#[cfg(test)]
+pub(crate) mod tests;
 mod upgrade;
 
 use std::{

@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// The maximum number of requests that wait for the proposer. Further requests are rejected as overloaded.
-const SUBMISSIONS_MAX: usize = 4_096;
+pub(super) const SUBMISSIONS_MAX: usize = 4_096;
 /// How long the other replicas of a new cluster leave the first election to the one with the highest id.
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 

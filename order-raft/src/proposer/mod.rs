@@ -217,9 +217,9 @@ impl Proposer {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_shop::order::Decision;
+    use bazaar_shop::{Cents, Outcome, Rejection, Timestamp, basket::RejectedLines};
 
-    use super::{PENDING_ITEMS_MAX, PROPOSALS_IN_FLIGHT_MAX, Proposer, ProposerEffect, ProposerEvent};
+    use super::*;
 
     fn leading() -> Proposer {
         let mut proposer = Proposer::default();
@@ -272,28 +272,93 @@ mod tests {
         assert_eq!(proposed(&proposer.step(applied(0, 10, 1))), [&[100, 101][..]]);
     }
 
+    /// Lease rule R5. An entry that has changed nothing still shows the effect of earlier ones.
     #[test]
-    fn an_answer_waits_for_the_release_of_its_entry() {
-        let mut proposer = leading();
-        proposer.step(submit(1, 2));
-        assert_eq!(answered(&proposer.step(applied(0, 10, 2))), []);
-        assert_eq!(proposer.waits_for(), Some(10));
-        assert_eq!(answered(&proposer.step(ProposerEvent::Released(9))), []);
-        assert_eq!(answered(&proposer.step(ProposerEvent::Released(10))), [(1, 2)]);
+    fn an_answer_waits_for_the_release_of_its_entry_whatever_its_decisions_are() {
+        let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
+        let rejected = Outcome::Rejected(Rejection::StockNotFound);
+        let price = Cents::new(1).unwrap();
+        for decision in [
+            Decision::Ordered { number: 1, stock_version: 2, price, time: Timestamp::default() },
+            Decision::Fresh(accepted),
+            Decision::Fresh(rejected),
+            Decision::Replayed(accepted),
+            Decision::Replayed(rejected),
+            Decision::KeyReused,
+            Decision::BasketRejected(RejectedLines(Vec::new())),
+            Decision::NoSpace,
+            Decision::RetryWithLineCount { lines: 65 },
+        ] {
+            let decisions = vec![decision; 2];
+            let mut proposer = leading();
+            proposer.step(submit(1, 2));
+            let applied = ProposerEvent::Applied { proposal: 0, index: 10, decisions: decisions.clone() };
+            assert_eq!(proposer.step(applied), []);
+            assert_eq!(proposer.waits_for(), Some(10));
+            assert_eq!(proposer.step(ProposerEvent::Released(9)), []);
+            let answer = ProposerEffect::Answer { request: 1, index: 10, decisions };
+            assert_eq!(proposer.step(ProposerEvent::Released(10)), [answer]);
+        }
     }
 
     #[test]
-    fn requests_that_share_an_entry_get_their_own_decisions() {
+    fn a_release_answers_all_entries_up_to_it_and_no_later_one() {
         let mut proposer = leading();
-        for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
+        for request in 0..3 {
             proposer.step(submit(request, 1));
+            proposer.step(applied(request, 10 + request, 1));
         }
-        proposer.step(submit(100, 2));
-        proposer.step(submit(101, 3));
-        proposer.step(applied(0, 10, 1));
-        proposer.step(applied(PROPOSALS_IN_FLIGHT_MAX as u64, 20, 5));
-        let effects = proposer.step(ProposerEvent::Released(20));
-        assert_eq!(answered(&effects), [(0, 1), (100, 2), (101, 3)]);
+        assert_eq!(answered(&proposer.step(ProposerEvent::Released(11))), [(0, 1), (1, 1)]);
+        assert_eq!(proposer.waits_for(), Some(12));
+    }
+
+    #[test]
+    fn a_release_of_an_earlier_term_answers_nothing() {
+        let mut proposer = leading();
+        proposer.step(ProposerEvent::Released(10));
+        proposer.step(ProposerEvent::Leading(true));
+        proposer.step(submit(1, 1));
+        assert_eq!(proposer.step(applied(0, 10, 1)), []);
+    }
+
+    #[test]
+    fn requests_that_fill_several_entries_are_proposed_in_order_and_get_their_own_decisions() {
+        let full = PROPOSALS_IN_FLIGHT_MAX as u64;
+        let half = BATCH_TRADES_MAX / 2;
+        // The first requests fill the pipeline. Each later one has two operations, whatever their weight.
+        let waiting = [half, half, 2, half, half - 1, BATCH_TRADES_MAX, 2];
+        let decisions_of = |request: u64| {
+            let lines = (0..if request < full { 1 } else { 2 }).map(move |at| 2 * request as u16 + at);
+            lines.map(|lines| Decision::RetryWithLineCount { lines })
+        };
+        let mut proposer = leading();
+        let mut effects: VecDeque<_> = (0..full).flat_map(|request| proposer.step(submit(request, 1))).collect();
+        for (request, items) in (full..).zip(waiting) {
+            assert_eq!(proposer.step(ProposerEvent::Submit { request, operations: 2, items }), []);
+        }
+        proposer.step(ProposerEvent::Released(u64::MAX));
+        let mut entries = Vec::new();
+        let mut answers = Vec::new();
+        while let Some(effect) = effects.pop_front() {
+            let ProposerEffect::Propose { proposal, requests } = effect else {
+                answers.push(effect);
+                continue;
+            };
+            let decisions = requests.iter().copied().flat_map(decisions_of).collect();
+            effects.extend(proposer.step(ProposerEvent::Applied { proposal, index: proposal, decisions }));
+            entries.push(requests);
+        }
+        // The last request is small, so it passes the one before it, which waits for room.
+        let shared = [vec![0, 1], vec![2, 3], vec![4], vec![6], vec![5]];
+        let shared = shared.map(|entry| entry.into_iter().map(|at| full + at).collect());
+        assert_eq!(entries, Vec::from_iter((0..full).map(|request| vec![request]).chain(shared)));
+        let expected = (0..).zip(entries).flat_map(|(index, requests)| {
+            let answer =
+                move |request| ProposerEffect::Answer { request, index, decisions: decisions_of(request).collect() };
+            requests.into_iter().map(answer)
+        });
+        assert_eq!(answers, Vec::from_iter(expected));
+        assert_eq!(proposer.items, 0);
     }
 
     #[test]

@@ -1,0 +1,164 @@
+//! The limits of the routes and links, on a real leader.
+
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    internal::{ClientHello, StatusReport, ToReplica},
+    limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
+    query::{OrderByNumber, Query, TypedQuery},
+};
+use bazaar_server::{
+    CallError, Caller,
+    backup::read_archive,
+    link::{Dialer, Link},
+    security::tls::{Connector, Identity},
+};
+use futures::future::join_all;
+use serde_json::Value;
+
+use super::{
+    admin::LOG_ENTRIES_MAX,
+    backup::{CHUNK_BYTES, CHUNKS_WAITING_MAX},
+    links::CALLS_IN_FLIGHT_MAX,
+};
+use crate::{
+    backup::replacement::{self, StateRequest},
+    node::tests::{CLUSTER, Cluster, LEADER, WAIT_MAX, buy, in_time, order_numbers, wait_until},
+    raft::data_dir::REPLACEMENT_FOLDER,
+    snapshot_dir::SnapshotDir,
+    state_machine::{store::StateDb, tests::bulky_trades},
+};
+
+fn url(cluster: &Cluster, path: &str) -> String {
+    let leader = cluster.config.replica(LEADER).unwrap();
+    format!("http://{}{path}", if path.starts_with("/admin") { &leader.admin } else { &leader.service })
+}
+
+async fn get(cluster: &Cluster, path: &str) -> Result<Value, (ErrorKind, String)> {
+    Caller::new().get_json(&url(cluster, path), WAIT_MAX).await.map_err(|error| match error {
+        CallError::Api(error) => (error.kind, error.message),
+        other => panic!("{other}"),
+    })
+}
+
+fn invalid<T>(message: String) -> Result<T, (ErrorKind, String)> {
+    Err((ApiError::invalid("").kind, message))
+}
+
+/// The value of `field` in each item of a page.
+fn numbers(page: &Value, field: &str) -> Vec<u64> {
+    page["data"].as_array().unwrap().iter().map(|item| item[field].as_u64().unwrap()).collect()
+}
+
+async fn link(cluster: &Cluster) -> Link<ToReplica, StatusReport> {
+    let address = cluster.config.replica(LEADER).unwrap().service.to_string();
+    let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(LEADER), address);
+    dialer.dial(ClientHello { wants_status: false }, Some(CLUSTER)).await.unwrap()
+}
+
+#[tokio::test]
+async fn pages_of_the_log_have_every_entry_once() {
+    let cluster = Cluster::start(0).await;
+    let written = cluster.write_entries(LOG_ENTRIES_MAX as u64 + 1).await;
+    // These entries were applied in several batches, and each writer has got the decision about its own.
+    let first = written.iter().map(|entry| entry.log_index).min().unwrap();
+    for entry in &written {
+        assert_eq!(order_numbers(&entry.decisions), [entry.log_index - first + 1]);
+    }
+    let limit = LOG_ENTRIES_MAX as u64;
+    let page = async |query: String| numbers(&get(&cluster, &format!("/admin/log?{query}")).await.unwrap(), "index");
+    assert_eq!(page(format!("limit={limit}")).await, Vec::from_iter(0..limit));
+    assert_eq!(page(format!("limit={limit}&after={}", limit - 1)).await, Vec::from_iter(limit..=first + limit));
+    assert_eq!(page("after=0".into()).await, Vec::from_iter(1..=100));
+    for wrong in [0, limit + 1] {
+        let refused = get(&cluster, &format!("/admin/log?limit={wrong}")).await;
+        assert_eq!(refused, invalid(format!("limit must be 1 to {limit}")));
+    }
+}
+
+#[tokio::test]
+async fn pages_of_orders_have_every_order_once() {
+    let cluster = Cluster::start(0).await;
+    let limit = PAGE_ORDERS_MAX as u64;
+    cluster.release(cluster.write((0..2 * limit).map(buy).collect()).await.log_index);
+    let page = async |query: String| {
+        let page = get(&cluster, &format!("/orders?{query}")).await.unwrap();
+        (numbers(&page, "number"), page["next_after"].as_u64())
+    };
+    let default = PAGE_ORDERS_DEFAULT as u64;
+    assert_eq!(page("after=0".into()).await, (Vec::from_iter(1..=default), Some(default)));
+    assert_eq!(page(format!("limit={limit}")).await, (Vec::from_iter(1..=limit), Some(limit)));
+    assert_eq!(page(format!("limit={limit}&after={limit}")).await, (Vec::from_iter(limit + 1..=2 * limit), None));
+    for wrong in [0, limit + 1] {
+        let refused = get(&cluster, &format!("/orders?limit={wrong}")).await;
+        assert_eq!(refused, invalid(format!("limit must be 1 to {limit}")));
+    }
+}
+
+#[tokio::test]
+async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let link = link(&cluster).await;
+    let reason = |refusal| {
+        let ApiError { kind, message, .. } = ApiError::from(refusal);
+        (kind, message)
+    };
+    let submit = async |count: usize| {
+        let reply = link.call(|caller| ToReplica::Submit((0..count).map(buy).collect(), caller), None);
+        in_time(reply).await.unwrap().map(|submitted| order_numbers(&submitted.decisions)).map_err(reason)
+    };
+    for wrong in [0, BATCH_TRADES_MAX + 1] {
+        assert_eq!(submit(wrong).await, invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
+    }
+    assert_eq!(submit(BATCH_TRADES_MAX).await, Ok(Vec::from_iter(1..=BATCH_TRADES_MAX as u64)));
+
+    let read = async |count: u64| {
+        let queries = (1..=count).map(|number| Query::from(OrderByNumber(number))).collect();
+        let results = in_time(link.call(|caller| ToReplica::Read(queries, caller), None)).await.unwrap();
+        let number = |result| OrderByNumber(0).decode_output(&result).unwrap().unwrap().number;
+        results.map(|results| Vec::from_iter(results.into_iter().map(number))).map_err(reason)
+    };
+    let most = READS_ORDERS_MAX as u64;
+    assert_eq!(read(most).await, Ok(Vec::from_iter(1..=most)));
+    assert_eq!(read(most + 1).await, invalid(format!("ask for at most {most} orders at a time")));
+}
+
+#[tokio::test]
+async fn calls_beyond_the_limit_of_a_link_wait_and_are_answered_later() {
+    let cluster = Cluster::start(0).await;
+    let link = link(&cluster).await;
+    let most = CALLS_IN_FLIGHT_MAX as u64;
+    let mut replies = Vec::new();
+    for key in 0..=most {
+        replies.push(link.call(move |caller| ToReplica::Submit(vec![buy(key)], caller), None));
+        // The link closes if its own queue overflows, so let it write.
+        tokio::task::yield_now().await;
+    }
+    // No call ends before its release, so the last one is still unread.
+    wait_until("the limit is reached", || cluster.state.totals().orders >= most).await;
+    assert_eq!(cluster.state.totals().orders, most);
+    cluster.release(u64::MAX);
+    for (number, reply) in (1..).zip(in_time(join_all(replies)).await) {
+        assert_eq!(order_numbers(&reply.unwrap().unwrap().decisions), [number]);
+    }
+}
+
+#[tokio::test]
+async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
+    let cluster = Cluster::start(0).await;
+    cluster.write(bulky_trades()).await;
+    let rows = cluster.state.flush_db().unwrap().dump().unwrap();
+    let has_all_rows = |path: &std::path::Path| StateDb::open_read_only(path).unwrap().dump().unwrap() == rows;
+    let caller = Caller::new();
+
+    let backup = caller.get(url(&cluster, "/admin/backup")).send().await.unwrap().bytes().await.unwrap();
+    assert!(backup.len() as u64 > (CHUNKS_WAITING_MAX as u64 + 1) * CHUNK_BYTES, "only {} bytes", backup.len());
+    let unpacked = tempfile::tempdir().unwrap();
+    read_archive(&backup[..], &mut SnapshotDir { path: unpacked.path().into() }).unwrap();
+    assert!(has_all_rows(unpacked.path()));
+
+    let damaged = tempfile::tempdir().unwrap();
+    let request = StateRequest { cluster_id: CLUSTER.into(), through: 0, bytes_max: u64::MAX };
+    in_time(replacement::obtain(damaged.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
+    assert!(has_all_rows(&damaged.path().join(REPLACEMENT_FOLDER)));
+}

@@ -1,0 +1,276 @@
+//! Tests of a real leader in this process. Its followers are fakes that the test controls.
+//!
+//! The leases last an hour here, so the leader is still waiting for those of earlier leaders when a test ends. An entry
+//! is therefore released only when the test reports it as exposed, as the catalog would.
+
+mod limits;
+mod quorum;
+mod release;
+
+use std::{fmt::Debug, net::SocketAddr, pin::Pin};
+
+use anyhow::{Result, bail};
+use bazaar_server::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
+use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
+use futures::future::join_all;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use tempfile::TempDir;
+use tokio::{net::TcpListener, task::JoinSet};
+use tokio_util::sync::DropGuard;
+
+use super::{
+    start::{Started, Stores, start},
+    *,
+};
+use crate::{
+    http::{admin, admin_state::Admin, service},
+    membership::identity::Identity,
+    network::{PeerServerConfig, RaftPeer, serve_peers},
+    raft::types::{LogCommand, Member, SnapshotMeta, TypeConfig, Vote},
+    snapshot_dir::SnapshotDir,
+    state_machine::tests::{listing, trade},
+};
+
+pub(crate) const CLUSTER: &str = "test-cluster";
+/// Higher than the ids of all followers, so that this replica starts the first election at once.
+pub(crate) const LEADER: ReplicaId = 9;
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+const HOUR_MS: u64 = 3_600_000;
+
+pub(crate) async fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    assert!(tokio::time::timeout(WAIT_MAX, waiting).await.is_ok(), "timed out waiting until {what}");
+}
+
+/// Fails the test instead of waiting for ever.
+pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_MAX, future).await.expect("the response arrives")
+}
+
+/// Buys one unit of the stock that [`Cluster::start`] lists.
+pub(crate) fn buy(key: impl ToString) -> Operation {
+    trade(&key.to_string(), "A", Side::Buy, 1).into()
+}
+
+/// The numbers of the orders that `decisions` have created. Panics at any other decision.
+pub(crate) fn order_numbers(decisions: &[Decision]) -> Vec<u64> {
+    let number = |decision: &Decision| match decision {
+        Decision::Ordered { number, .. } => *number,
+        other => panic!("{other:?}"),
+    };
+    decisions.iter().map(number).collect()
+}
+
+/// Which appends a follower answers. The others wait until that changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Answers {
+    All,
+    Heartbeats,
+    Nothing,
+}
+
+/// Stands in for the Raft of a follower. It votes for everybody and stores nothing.
+#[derive(Clone)]
+struct FakeRaft(watch::Sender<Answers>);
+
+impl RaftPeer for FakeRaft {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+        let is_answered = |answers: &Answers| match answers {
+            Answers::All => true,
+            Answers::Heartbeats => request.entries.is_empty(),
+            Answers::Nothing => false,
+        };
+        self.0.subscribe().wait_for(is_answered).await?;
+        Ok(AppendEntriesResponse::Success)
+    }
+
+    async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
+        Ok(VoteResponse::new(request.vote, None, true))
+    }
+
+    async fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
+        self.vote(request).await
+    }
+
+    async fn transfer_leader(
+        &self,
+        _request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<TransferLeaderResponse<TypeConfig>> {
+        bail!("a fake cannot lead")
+    }
+
+    async fn install(&self, _: Vote, _: SnapshotMeta, _: SnapshotDir) -> Result<SnapshotResponse<TypeConfig>> {
+        bail!("a fake needs no snapshot")
+    }
+}
+
+/// A real peer server in front of a [`FakeRaft`].
+struct Follower {
+    id: RaftId,
+    address: SocketAddr,
+    answers: watch::Sender<Answers>,
+    condition: Arc<Condition>,
+}
+
+impl Follower {
+    /// `empty` is the state that the follower reports. It never changes, so all followers can share one.
+    fn start(
+        id: RaftId,
+        listener: TcpListener,
+        config: &ClusterConfig,
+        (folder, empty): &(TempDir, Arc<ReplicatedState>),
+    ) -> Self {
+        let address = listener.local_addr().unwrap();
+        let answers = watch::Sender::new(Answers::All);
+        let condition = Arc::new(Condition::new(Arc::clone(empty)));
+        let server = PeerServerConfig {
+            peer: FakeRaft(answers.clone()),
+            peers: Peers::new(id, CLUSTER.into(), config, Clock::start()),
+            condition: Arc::clone(&condition),
+            on_offer: Box::new(|_| {}),
+            on_forgotten: Box::new(|_| {}),
+            incoming: folder.path().join("incoming"),
+            on_event: Arc::new(|_, _| {}),
+        };
+        tokio::spawn(serve_peers(listener.into(), server, CancellationToken::new()));
+        Self { id, address, answers, condition }
+    }
+
+    fn answer(&self, answers: Answers) {
+        self.answers.send_replace(answers);
+    }
+}
+
+async fn listen() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").await.unwrap()
+}
+
+/// A leader with all its tasks and listeners, and the followers 1, 2 and so on.
+pub(crate) struct Cluster {
+    pub(crate) node: Arc<Node>,
+    pub(crate) state: Arc<ReplicatedState>,
+    pub(crate) config: Arc<ClusterConfig>,
+    followers: Vec<Follower>,
+    /// How many tasks watch the gate while no response waits there.
+    idle_watchers: usize,
+    _stop: DropGuard,
+    _tasks: JoinSet<()>,
+    empty: (TempDir, Arc<ReplicatedState>),
+    _data: TempDir,
+}
+
+impl Cluster {
+    /// Returns once the leader has listed a million units of the stock A, and has released that entry.
+    pub(crate) async fn start(followers: u64) -> Self {
+        let [service, peers, admin] = [listen().await, listen().await, listen().await];
+        let section = |id, [service, peers, admin]: [SocketAddr; 3]| {
+            format!("[[replica]]\nid = {id}\nservice = '{service}'\npeers = '{peers}'\nadmin = '{admin}'\n")
+        };
+        let mut text = section(LEADER, [&service, &peers, &admin].map(|listener| listener.local_addr().unwrap()));
+        let listeners = join_all((0..followers).map(|_| listen())).await;
+        for (id, listener) in (1..).zip(&listeners) {
+            let unused = |port| SocketAddr::from(([127, 0, 0, 1], port + id as u16));
+            text += &section(id, [unused(10), listener.local_addr().unwrap(), unused(20)]);
+        }
+        let mut config = ClusterConfig::parse(&text).unwrap();
+        config.leases.ttl_ms = HOUR_MS;
+        // However slow the machine is, the leader stays the leader.
+        config.raft.election_min_ms = HOUR_MS;
+        config.raft.election_max_ms = 2 * HOUR_MS;
+        config.raft.leader_silence_ms = HOUR_MS;
+        config.raft.quorum_ack_age_max_ms = HOUR_MS;
+        let config = Arc::new(config);
+        let empty = crate::state_machine::tests::open();
+        let start_follower = |(id, listener)| Follower::start(RaftId::initial(id), listener, &config, &empty);
+        let followers = (1..).zip(listeners).map(start_follower).collect();
+
+        let (data, state) = crate::state_machine::tests::open();
+        let path = data.path();
+        let identity = Identity::create_restored(path, LEADER, CLUSTER.into()).unwrap();
+        let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
+        let stores = Stores { identity, log: log.clone(), state: Arc::clone(&state) };
+        let work = CancellationToken::new();
+        let tls = Tls::default();
+        let Started { node, mut tasks, gate, events, .. } =
+            start(Arc::clone(&config), path, stores, &work, peers, &tls).await.unwrap();
+        let (following, stop) = (Arc::clone(&node), work.clone());
+        tasks.spawn(async move { following.follow_raft(stop).await.unwrap() });
+        let shown = Admin { node: Arc::clone(&node), state: Arc::clone(&state), log, gate, events, data: path.into() };
+        for (listener, routes) in [
+            (service, service::routes(Arc::clone(&node), &tls, work.clone())),
+            (admin, admin::routes(shown, &tls, &Auth::load(None).unwrap())),
+        ] {
+            tokio::spawn(serve(listener, routes, HttpLimits::default(), work.clone()));
+        }
+        wait_until("the replica leads", || node.admit().is_ok()).await;
+
+        let idle_watchers = node.gate.watchers();
+        let _stop = work.drop_guard();
+        let cluster = Self { node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty, _data: data };
+        let change = ListingChange::list(Cents::new(100).unwrap(), 1_000_000);
+        cluster.release(cluster.write(vec![Listing { change, ..listing("A", 0) }.into()]).await.log_index);
+        cluster
+    }
+
+    /// Releases the entries up to `index`.
+    pub(crate) fn release(&self, index: u64) {
+        self.node.gate.exposed(index);
+    }
+
+    /// Commits and applies one entry. This bypasses the proposer, so it does not wait for the release.
+    pub(crate) async fn write(&self, operations: Vec<Operation>) -> Submitted {
+        self.write_command(&Command { time: self.node.clock.now(), ..Command::new(operations) }).await
+    }
+
+    async fn write_command(&self, command: &Command) -> Submitted {
+        let written = in_time(self.node.raft.client_write(LogCommand::encode(command))).await.unwrap();
+        Submitted { log_index: written.log_id.index, decisions: written.data.decisions }
+    }
+
+    /// Writes `count` entries at once. The entry number N of these, counted from 1, has a buy with the key N.
+    pub(crate) async fn write_entries(&self, count: u64) -> Vec<Submitted> {
+        join_all((1..=count).map(|key| self.write(vec![buy(key)]))).await
+    }
+
+    /// Runs `response` until it waits at the gate. Panics if it completes instead.
+    async fn run_to_gate(&self, response: Pin<&mut impl Future<Output: Debug>>) {
+        tokio::select! {
+            biased;
+            early = response => panic!("the response did not wait for its release: {early:?}"),
+            () = wait_until("the response waits", || self.node.gate.watchers() > self.idle_watchers) => {}
+        }
+    }
+
+    /// Starts another follower, and adds it as a learner. Returns once the learner has the whole log.
+    async fn add_learner(&self, id: RaftId) -> Follower {
+        let learner = Follower::start(id, listen().await, &self.config, &self.empty);
+        let member = Member { peers: learner.address.to_string(), ..Member::default() };
+        in_time(self.node.raft.add_learner(id, member, false)).await.unwrap();
+        self.wait_for_catch_up(id).await;
+        learner
+    }
+
+    async fn wait_for_catch_up(&self, id: RaftId) {
+        let has_caught_up = || {
+            let report = self.node.raft_metrics();
+            report.last_log_index == Some(self.state.applied_index()) && handover::lag_entries(&report, id) == Some(0)
+        };
+        wait_until("the follower has the whole log", has_caught_up).await;
+    }
+
+    /// Fills the disks of these followers, and waits until the leader knows it.
+    async fn fill_disks(&self, followers: &[&Follower]) {
+        for follower in followers {
+            *follower.condition.room.lock() = Room::Reserve;
+        }
+        let is_full = |it: &&Follower| self.node.peers.get(it.id).status().is_some_and(|status| status.is_full());
+        wait_until("the leader knows of the full disks", || followers.iter().all(is_full)).await;
+    }
+}

@@ -1,0 +1,186 @@
+//! The leader needs a quorum for reads and writes, and refuses changes that would cost it that quorum.
+
+use std::pin::pin;
+
+use bazaar_protocol::{api::MemberChange, query::OrderByNumber};
+use futures::poll;
+
+use super::*;
+use crate::network::messages::PeerStatus;
+
+fn conflict(text: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorKind::MembershipConflict, text)
+}
+
+fn busy(text: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorKind::MembershipBusy, text)
+}
+
+/// Repeats `attempt` while it fails only because a follower has answered late, as it may on a busy machine.
+async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
+    let is_late = |error: &ApiError| ["does not answer", "has not stored"].iter().any(|it| error.message.contains(it));
+    in_time(async {
+        loop {
+            match attempt().await {
+                Err(error) if is_late(&error) => tokio::task::yield_now().await,
+                result => return result,
+            }
+        }
+    })
+    .await
+}
+
+impl Cluster {
+    fn voters(&self) -> Vec<RaftId> {
+        self.state.summary().position.membership.voter_ids().collect()
+    }
+
+    async fn change(&self, change: MemberChange) -> Result<(), ApiError> {
+        despite_late_answers(async || self.node.change_members(change.clone()).await.map(drop)).await
+    }
+
+    /// Checks that `change` fails with exactly this error, and writes no log entry.
+    async fn refuses(&self, change: MemberChange, error: ApiError) {
+        let before = self.node.log.bounds();
+        assert_eq!(self.change(change).await, Err(error));
+        assert_eq!(self.node.log.bounds(), before);
+    }
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_another_one_is_silent() {
+    let cluster = Cluster::start(2).await;
+    let silent = &cluster.followers[0];
+    silent.answer(Answers::Nothing);
+    let refused = cluster.node.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
+    let why = format!("replica 1 at {} does not answer", silent.address);
+    assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would work, which is not a majority; {why}"))));
+    assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
+
+    cluster.change(MemberChange::Remove { id: 1 }).await.unwrap();
+    assert_eq!(cluster.voters(), [2, LEADER].map(RaftId::initial));
+}
+
+#[tokio::test]
+async fn a_voter_that_the_quorum_needs_is_neither_removed_nor_stopped() {
+    let cluster = Cluster::start(2).await;
+    cluster.change(MemberChange::CheckStop { id: 2 }).await.unwrap();
+    cluster.fill_disks(&[&cluster.followers[0]]).await;
+    let too_few = |voters| {
+        conflict(format!(
+            "only 1 of {voters} voters would work, which is not a majority; the disk of replica 1 is full"
+        ))
+    };
+    for id in [2, LEADER] {
+        cluster.refuses(MemberChange::Remove { id }, too_few(2)).await;
+        cluster.refuses(MemberChange::CheckStop { id }, too_few(3)).await;
+    }
+    cluster.change(MemberChange::CheckStop { id: 1 }).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_only_voter_stays_and_strangers_get_no_vote() {
+    let cluster = Cluster::start(0).await;
+    let only = conflict("replica 9 is the only voter; add another replica first");
+    cluster.refuses(MemberChange::Remove { id: LEADER }, only).await;
+    let none = conflict("only 0 of 1 voters would work, which is not a majority");
+    cluster.refuses(MemberChange::CheckStop { id: LEADER }, none).await;
+    cluster.refuses(MemberChange::Promote { id: 4 }, conflict("replica 4 is not a member; add it first")).await;
+    let stranger = cluster.node.readmit(bazaar_protocol::internal::RejoinRequest::Confirm(4)).await.unwrap_err();
+    assert!(stranger.message.starts_with("replica 4 is not a voter;"), "{stranger}");
+
+    let _other_change = cluster.node.changing_members.lock().await;
+    let in_progress = busy("another membership change is in progress; try again when it is done");
+    cluster.refuses(MemberChange::Remove { id: 4 }, in_progress).await;
+}
+
+#[tokio::test]
+async fn a_learner_is_promoted_only_if_a_majority_works_or_it_brings_a_disk_with_room() {
+    let cluster = Cluster::start(2).await;
+    let full = cluster.add_learner(RaftId::initial(3)).await;
+    let _with_room = cluster.add_learner(RaftId::initial(4)).await;
+    cluster.fill_disks(&[&cluster.followers[0], &cluster.followers[1], &full]).await;
+    let reasons = [1, 2, 3].map(|id| format!("; the disk of replica {id} is full")).concat();
+    let too_few = conflict(format!("only 1 of 4 voters would work, which is not a majority{reasons}"));
+    cluster.refuses(MemberChange::Promote { id: 3 }, too_few).await;
+
+    cluster.change(MemberChange::Promote { id: 4 }).await.unwrap();
+    assert_eq!(cluster.voters(), [1, 2, 4, LEADER].map(RaftId::initial));
+}
+
+#[tokio::test]
+async fn a_new_incarnation_takes_the_vote_of_the_old_one() {
+    let cluster = Cluster::start(2).await;
+    let new = cluster.add_learner(RaftId { replica: 1, incarnation: 7 }).await;
+    cluster.change(MemberChange::Promote { id: 1 }).await.unwrap();
+    assert_eq!(cluster.voters(), [new.id, RaftId::initial(2), RaftId::initial(LEADER)]);
+}
+
+#[tokio::test]
+async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
+    let cluster = Cluster::start(2).await;
+    let voter = &cluster.followers[0];
+    let learner = cluster.add_learner(RaftId::initial(3)).await;
+    cluster.wait_for_catch_up(voter.id).await;
+    voter.answer(Answers::Heartbeats);
+    learner.answer(Answers::Heartbeats);
+    let lag = members::PROMOTE_LAG_ENTRIES_MAX.max(handover::LAG_ENTRIES_MAX) + 1;
+    cluster.write_entries(lag).await;
+    cluster.wait_for_catch_up(cluster.followers[1].id).await;
+
+    let lacks = busy(format!("replica 3 still lacks {lag} log entries; try again when it has caught up"));
+    cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
+    let transfer = despite_late_answers(async || cluster.node.hand_over_to(voter.id, "a test").await).await;
+    let text = "replica 1 lags too far behind to take over; try again when it has caught up";
+    assert_eq!(transfer, Err(ApiError::new(ErrorKind::TransferFailed, text)));
+}
+
+#[tokio::test]
+async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
+    let cluster = Cluster::start(4).await;
+    let node = &cluster.node;
+    let learner = cluster.add_learner(RaftId::initial(5)).await;
+    cluster.release(u64::MAX);
+    cluster.followers[1..].iter().for_each(|follower| follower.answer(Answers::Nothing));
+    let mut read = pin!(node.query(OrderByNumber(1)));
+    assert!(poll!(read.as_mut()).is_pending());
+    let minority_answers = async {
+        for id in [cluster.followers[0].id, learner.id] {
+            assert!(node.answers_within(WAIT_MAX, id).await);
+        }
+    };
+    tokio::select! {
+        biased;
+        early = &mut read => panic!("only two of five voters have confirmed the leader: {early:?}"),
+        () = minority_answers => {}
+    }
+    cluster.followers[1].answer(Answers::All);
+    assert_eq!(read.await, Ok(None));
+}
+
+#[tokio::test]
+async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
+    use Room::{Enough, Exhausted, Reserve};
+    let cluster = Cluster::start(2).await;
+    let node = &cluster.node;
+    let peers = [1, 2].map(|id| node.peers.get(RaftId::initial(id)));
+    wait_until("both report", || peers.iter().all(|peer| peer.status().is_some())).await;
+    let status = peers[0].status().unwrap();
+    // No other task runs during this loop, so nothing overwrites these rooms. `None` is a follower that is down.
+    for (own, others, lacks_space, is_exhausted) in [
+        (Enough, [Some(Enough), Some(Exhausted)], false, false),
+        (Reserve, [Some(Enough), Some(Enough)], false, false),
+        (Enough, [None, None], false, false),
+        (Enough, [Some(Reserve), None], true, false),
+        (Reserve, [Some(Reserve), Some(Enough)], true, false),
+        (Enough, [Some(Exhausted), Some(Reserve)], true, false),
+        (Enough, [Some(Exhausted), Some(Exhausted)], true, true),
+        (Exhausted, [Some(Enough), Some(Enough)], true, true),
+    ] {
+        *node.condition.room.lock() = own;
+        for (peer, room) in peers.iter().zip(others) {
+            peer.state().status = room.map(|room| (PeerStatus { room, ..status.clone() }, Instant::now()));
+        }
+        assert_eq!((node.lacks_space(), node.is_exhausted()), (lacks_space, is_exhausted), "{own:?}, {others:?}");
+    }
+}

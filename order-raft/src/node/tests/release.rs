@@ -1,0 +1,188 @@
+//! Every response waits for the release of what it shows (lease rule R5).
+
+use std::pin::pin;
+
+use bazaar_protocol::query::{FindOrders, OrderByNumber};
+use bazaar_shop::{
+    Outcome, Rejection,
+    operation::{Actor, BasketAction, BasketRequest, NewBasket},
+};
+use futures::poll;
+
+use super::*;
+use crate::state_machine::tests::key;
+
+const FIRST_ORDER: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
+
+fn hold() -> Operation {
+    Operation::Basket(NewBasket {
+        key: key("hold"),
+        lines: vec![trade("k", "A", Side::Buy, 1).line()],
+        account: None,
+        is_account_implied: false,
+        reference: None,
+        hold_seconds: Some(3_600),
+    })
+}
+
+fn cancel() -> Operation {
+    let action = BasketAction::Cancel;
+    Operation::OnBasket(BasketRequest { key: key("cancel"), id: 1, action, actor: Actor::Admin, lines: None })
+}
+
+impl Cluster {
+    /// Checks that `response` waits at the gate until exactly `index` is released, and returns it.
+    async fn waits_for<T: Debug>(&self, index: u64, response: impl Future<Output = T>) -> T {
+        let mut response = pin!(response);
+        self.release(index - 1);
+        self.run_to_gate(response.as_mut()).await;
+        self.release(index);
+        in_time(response).await
+    }
+
+    /// Runs `response` until the entry `index` is applied and the proposer has heard of that. Panics if it completes.
+    async fn run_until_applied(&self, index: u64, response: Pin<&mut impl Future<Output: Debug>>) {
+        let applied = async {
+            wait_until("the entry is applied", || self.state.applied_index() == index).await;
+            // All tasks share this thread, so those that the entry has woken run before this round trip ends.
+            self.node.read_index().await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            early = response => panic!("the response did not wait for its release: {early:?}"),
+            () = applied => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
+    let cluster = Cluster::start(0).await;
+    let missing = || trade("missing", "B", Side::Buy, 1).into();
+    let not_found = Outcome::Rejected(Rejection::StockNotFound);
+    for (operation, outcome, is_replayed) in [
+        (buy("first"), Some(FIRST_ORDER), false),
+        (buy("first"), Some(FIRST_ORDER), true),
+        (missing(), Some(not_found), false),
+        (missing(), Some(not_found), true),
+        (trade("first", "A", Side::Buy, 2).into(), None, false),
+        (hold(), Some(Outcome::Basket { id: 1 }), false),
+        (cancel(), Some(Outcome::Basket { id: 1 }), false),
+    ] {
+        let index = cluster.state.applied_index() + 1;
+        let mut response = pin!(cluster.node.submit(vec![operation]));
+        cluster.run_until_applied(index, response.as_mut()).await;
+        cluster.release(index);
+        let Submitted { log_index, decisions } = in_time(response).await.unwrap();
+        let [decision] = &decisions[..] else { panic!("{decisions:?}") };
+        assert_eq!((log_index, decision.outcome()), (index, outcome));
+        assert_eq!(matches!(decision, Decision::Replayed(_)), is_replayed, "{decision:?}");
+        assert_eq!(*decision == Decision::KeyReused, outcome.is_none(), "{decision:?}");
+    }
+}
+
+#[tokio::test]
+async fn responses_without_disk_space_wait_for_the_release() {
+    let cluster = Cluster::start(2).await;
+    cluster.write(vec![buy("first"), hold()]).await;
+    cluster.fill_disks(&[&cluster.followers[0], &cluster.followers[1]]).await;
+    for (number, (operation, decision)) in (0..).zip([
+        (buy("first"), Decision::Replayed(FIRST_ORDER)),
+        (trade("first", "A", Side::Buy, 2).into(), Decision::KeyReused),
+        (buy("new"), Decision::NoSpace),
+    ]) {
+        let log_index = cluster.write(vec![buy(number)]).await.log_index;
+        let response = cluster.waits_for(log_index, cluster.node.submit(vec![operation])).await;
+        assert_eq!(response, Ok(Submitted { log_index, decisions: vec![decision] }));
+    }
+
+    // The end of a hold gets an entry of its own, and the whole response waits for that entry.
+    let index = cluster.state.applied_index() + 1;
+    let mut response = pin!(cluster.node.submit(vec![buy("new"), cancel(), buy("first")]));
+    cluster.run_until_applied(index, response.as_mut()).await;
+    cluster.release(index);
+    let Submitted { log_index, decisions } = in_time(response).await.unwrap();
+    let [Decision::NoSpace, cancelled, Decision::Replayed(FIRST_ORDER)] = &decisions[..] else {
+        panic!("{decisions:?}")
+    };
+    assert_eq!((log_index, cancelled.outcome()), (index, Some(Outcome::Basket { id: 1 })));
+}
+
+/// The result shows no entry, so only the first of the two waits in [`Node::read`] can hold it back.
+#[tokio::test]
+async fn a_read_waits_for_the_release_of_all_that_was_committed_before_it() {
+    let cluster = Cluster::start(0).await;
+    let index = cluster.write(vec![buy("first")]).await.log_index;
+    assert_eq!(cluster.waits_for(index, cluster.node.query(OrderByNumber(2))).await, Ok(None));
+}
+
+/// The read index is released already, so only the second of the two waits in [`Node::read`] can hold the result back.
+#[tokio::test]
+async fn a_read_waits_for_the_release_of_an_entry_that_overtakes_it() {
+    let cluster = Cluster::start(0).await;
+    let absent = || Query::from(OrderByNumber(u64::MAX));
+    let order = |number| Query::from(OrderByNumber(number));
+    // A search runs on another thread.
+    let search =
+        FindOrders { name: None, account: None.into(), after: 0, before: u64::MAX, newest_first: true, limit: 1 };
+    for (number, reads) in
+        (1..).zip([vec![order(1)], vec![order(2), absent()], vec![absent(), order(3)], vec![search.into()]])
+    {
+        let mut response = pin!(cluster.node.read(&reads));
+        // The read takes its read index now, and stands still until it is polled again.
+        assert!(poll!(response.as_mut()).is_pending());
+        cluster.node.raft.with_raft_state(|_| ()).await.unwrap();
+        let index = cluster.write(vec![buy(number)]).await.log_index;
+        let results = cluster.waits_for(index, response).await.unwrap();
+        assert_eq!(results, Vec::from_iter(reads.iter().map(|read| cluster.state.read(read).unwrap().0)));
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_is_deposed_sends_no_response_that_was_not_released() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let mut traded = pin!(node.submit(vec![buy("first")]));
+    cluster.run_until_applied(cluster.state.applied_index() + 1, traded.as_mut()).await;
+    let mut read = pin!(node.query(OrderByNumber(1)));
+    let mut repeated = pin!(node.submit_without_space(vec![buy("first")]));
+    tokio::select! {
+        early = &mut read => panic!("{early:?}"),
+        early = &mut repeated => panic!("{early:?}"),
+        () = wait_until("both wait", || node.gate.watchers() == cluster.idle_watchers + 2) => {}
+    }
+    // The next message of Raft would give the gate its term back, so check these two before any other task runs.
+    node.gate.set_term(None);
+    let text = "the leader changed during the read; try again";
+    assert_eq!(poll!(read), Err(ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(LEADER))).into());
+    let text = "the leader has changed or failed; try again";
+    assert_eq!(
+        poll!(repeated),
+        Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied)).into()
+    );
+    let text = "outcome unknown: the leader changed; retry with the same idempotency key";
+    let unknown = ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown);
+    assert_eq!(in_time(traded).await, Err(unknown));
+}
+
+#[tokio::test]
+async fn a_lease_is_promised_and_recorded_before_the_catalog_gets_it() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let term = node.status().term;
+    let clock = node.peers.clock;
+    // Forget the leases of earlier processes and leaders, so that only the new one counts.
+    let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
+    *node.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
+    node.gate.earlier_leases_end(term, MonotonicTime::ZERO);
+    let floor = cluster.write(vec![buy(1)]).await.log_index;
+    assert_eq!(node.gate.released(), floor);
+
+    let granted_at = clock.now();
+    let grant = node.grant(granted_at).unwrap();
+    assert_eq!(grant.floor, floor);
+    cluster.write(vec![buy(2)]).await;
+    assert_eq!(node.gate.released(), floor, "the lease holds back later entries");
+    assert!(node.peers.promises.lock().remaining_before(term + 1, granted_at) >= grant.duration);
+    assert_eq!(node.grant(clock.now()), None, "the next leader has been told when the leases end");
+}
