@@ -296,7 +296,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::state_machine::tests::{list_many, open};
+    use crate::state_machine::tests::{list_many, open_for_tasks};
 
     /// The catalog's end of the link to a publish task.
     struct Catalog(Link<CatalogToReplica, ReplicaToCatalog>);
@@ -329,9 +329,8 @@ mod tests {
             tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
             let mut dialer = Dialer::new(Connector::default(), Identity::Catalog, Identity::Replica(1), address);
             let mut catalog = Self(dialer.dial(CatalogHello { incarnation: 1 }, Some("c")).await.unwrap());
-            assert!(
-                matches!(catalog.receive().await, ReplicaToCatalog::Batch { batch, .. } if batch == PublishBatch::empty())
-            );
+            let question = catalog.receive().await;
+            assert!(matches!(question, ReplicaToCatalog::Batch { batch, .. } if batch == PublishBatch::empty()));
             (catalog, gate)
         }
 
@@ -349,7 +348,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_catalog_that_is_far_behind_gets_every_change_in_batches_or_the_whole_inventory() {
-        let (folder, state) = open();
+        let (folder, state) = open_for_tasks();
         list_many(&state, 2 * PUBLISH_CHANGES_MAX + 1, PUBLISH_CHANGES_MAX / 2);
         let inventory = state.inventory_snapshot().unwrap();
         let (mut catalog, gate) = Catalog::connect(&state).await;
@@ -363,8 +362,8 @@ mod tests {
         assert!(copy == inventory.stocks);
 
         // A replica that has installed a snapshot does not know the changes before it.
-        let (_other, installed) = open();
-        let snapshot = folder.path().join("sent");
+        let (_other, installed) = open_for_tasks();
+        let snapshot = folder.join("sent");
         state.flush_db().unwrap().checkpoint(&snapshot).unwrap();
         installed.install(&snapshot, state.summary().position.last_applied).unwrap();
         let (mut catalog, gate) = Catalog::connect(&installed).await;

@@ -55,7 +55,8 @@ async fn the_index_is_extended_step_by_step_without_further_entries() {
         reference: None,
         hold_seconds: None,
     };
-    let baskets = INDEX_STEP_ORDERS / BASKET_LINES_MAX + 1;
+    // The entry of the listing may still cause one step, and this entry another. Only the third step proves more.
+    let baskets = 2 * INDEX_STEP_ORDERS / BASKET_LINES_MAX + 1;
     cluster.write((0..baskets).map(basket).map(Operation::Basket).collect()).await;
     let indexed = || indexed_orders(&cluster.state);
     wait_until("all orders are indexed", || indexed() == (baskets * BASKET_LINES_MAX) as u64).await;

@@ -17,7 +17,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use tempfile::TempDir;
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::DropGuard;
 
@@ -31,7 +30,7 @@ use crate::{
     network::{PeerServerConfig, RaftPeer, serve_peers},
     raft::types::{LogCommand, Member, SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::SnapshotDir,
-    state_machine::tests::{listing, trade},
+    state_machine::tests::{listing, open_for_tasks, trade},
 };
 
 pub(crate) const CLUSTER: &str = "test-cluster";
@@ -125,7 +124,7 @@ impl Follower {
         id: RaftId,
         listener: TcpListener,
         config: &ClusterConfig,
-        (folder, empty): &(TempDir, Arc<ReplicatedState>),
+        (folder, empty): &(PathBuf, Arc<ReplicatedState>),
     ) -> Self {
         let address = listener.local_addr().unwrap();
         let answers = watch::Sender::new(Answers::All);
@@ -136,7 +135,7 @@ impl Follower {
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(|_| {}),
-            incoming: folder.path().join("incoming"),
+            incoming: folder.join("incoming"),
             on_event: Arc::new(|_, _| {}),
         };
         tokio::spawn(serve_peers(listener.into(), server, CancellationToken::new()));
@@ -162,8 +161,7 @@ pub(crate) struct Cluster {
     idle_watchers: usize,
     _stop: DropGuard,
     _tasks: JoinSet<()>,
-    empty: (TempDir, Arc<ReplicatedState>),
-    _data: TempDir,
+    empty: (PathBuf, Arc<ReplicatedState>),
 }
 
 impl Cluster {
@@ -187,12 +185,12 @@ impl Cluster {
         config.raft.leader_silence_ms = HOUR_MS;
         config.raft.quorum_ack_age_max_ms = HOUR_MS;
         let config = Arc::new(config);
-        let empty = crate::state_machine::tests::open();
+        let empty = open_for_tasks();
         let start_follower = |(id, listener)| Follower::start(RaftId::initial(id), listener, &config, &empty);
         let followers = (1..).zip(listeners).map(start_follower).collect();
 
-        let (data, state) = crate::state_machine::tests::open();
-        let path = data.path();
+        let (data, state) = open_for_tasks();
+        let path = data.as_path();
         let identity = Identity::create_restored(path, LEADER, CLUSTER.into()).unwrap();
         let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
         let stores = Stores { identity, log: log.clone(), state: Arc::clone(&state) };
@@ -213,7 +211,7 @@ impl Cluster {
 
         let idle_watchers = node.gate.watchers();
         let _stop = work.drop_guard();
-        let cluster = Self { node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty, _data: data };
+        let cluster = Self { node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty };
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000_000);
         cluster.release(cluster.write(vec![Listing { change, ..listing("A", 0) }.into()]).await.log_index);
         cluster

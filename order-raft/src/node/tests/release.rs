@@ -151,7 +151,7 @@ async fn a_leader_that_is_deposed_sends_no_response_that_was_not_released() {
         early = &mut repeated => panic!("{early:?}"),
         () = wait_until("both wait", || node.gate.watchers() == cluster.idle_watchers + 2) => {}
     }
-    // The next message of Raft would give the gate its term back, so check these two before any other task runs.
+    // This is what the node does when Raft steps down.
     node.gate.set_term(None);
     let text = "the leader changed during the read; try again";
     assert_eq!(poll!(read), Err(ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(LEADER))).into());

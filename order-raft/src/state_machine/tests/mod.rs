@@ -10,7 +10,7 @@ mod shop;
 mod shown;
 mod storage;
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf};
 
 use bazaar_protocol::{
     self,
@@ -75,10 +75,22 @@ fn listed() -> Command {
     Command::new(vec![listing("A", 100), listing("B", 50)])
 }
 
-pub(crate) fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
+fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let folder = tempfile::tempdir().unwrap();
     let state = ReplicatedState::open(folder.path()).unwrap();
     (folder, state)
+}
+
+/// Like [`open`], for a state that spawned tasks still use when the test returns. The folder is deleted only when the
+/// test's thread ends, after its runtime. RocksDB pauses for a second if it has to close a database without a folder.
+pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
+    thread_local! {
+        static FOLDERS: RefCell<Vec<tempfile::TempDir>> = const { RefCell::new(Vec::new()) };
+    }
+    let (folder, state) = open();
+    let path = folder.path().to_owned();
+    FOLDERS.with_borrow_mut(|folders| folders.push(folder));
+    (path, state)
 }
 
 fn ordered(outcome: Outcome) -> Decision {

@@ -129,6 +129,7 @@ fn a_query_reports_an_entry_that_is_applied_while_it_runs() {
                     })
                 }));
                 started.wait();
+                // The pause only makes a wrong order of reads likely to show. Correct code passes at any speed.
                 thread::sleep(Duration::from_millis(5));
                 apply(&state, index, &Command::new(vec![operation]));
             });
