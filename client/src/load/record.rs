@@ -216,10 +216,11 @@ mod tests {
 
     #[test]
     fn invalid_lines_and_duplicate_numbers_are_errors() {
-        assert!(parse_records("nonsense\n").is_err());
+        let error = |text: &str| parse_records(text).unwrap_err().to_string();
+        assert_eq!(error("\nnonsense\n"), "invalid record in line 2");
         let one = serde_json::to_string(&record(1)).unwrap();
         let other = serde_json::to_string(&Record { stock_version: 99, ..record(1) }).unwrap();
         assert!(parse_records(&format!("{one}\n{one}\n")).is_ok());
-        assert!(parse_records(&format!("{one}\n{other}\n")).is_err());
+        assert!(error(&format!("{one}\n{other}\n")).starts_with("two acknowledged orders have the same number"));
     }
 }

@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(("3".parse(), "frontend-1".parse()), (Ok(Name::Replica(3)), Ok(Name::Frontend(1))));
         assert_eq!("leader".parse(), Ok(Target::Leader));
         for wrong in ["", "leader", "frontend-0", "frontend-51", "frontend-x", "replica-", "-1", "../x"] {
-            assert!(wrong.parse::<Name>().is_err(), "{wrong}");
+            assert_eq!(wrong.parse::<Name>(), Err(format!("expected {TARGETS}")), "{wrong}");
         }
     }
 

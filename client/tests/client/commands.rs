@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::{
     fake::Fake,
-    support::{bazaar, closed_port, cluster_of_one, command, in_time, text},
+    support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text},
 };
 
 /// The report of a workload, which must end with this exit code.
@@ -100,7 +100,7 @@ async fn experiments_trade_only_their_own_stocks_and_remove_them() {
     // Now the configuration belongs to another cluster than the URL.
     fake.state().cluster_id = Some("other".into());
     let output = bazaar(&fake, &["bench", "--own-stocks", "--config", &config]).await;
-    assert!(!output.status.success() && text(&output.stderr).contains("no replica in --config"), "{output:?}");
+    ended(&output, 1, "no replica in --config");
 }
 
 /// `script` gives the commands a terminal. They have no configuration, so they cannot add stocks.
@@ -113,6 +113,7 @@ async fn on_a_terminal_existing_stocks_are_traded_only_after_a_yes() {
         let line = format!("echo {reply} | script -qec \"'{program}' {command} --url {}\" /dev/null", fake.url());
         let output = in_time(tokio::process::Command::new("sh").args(["-c", &line]).output()).await.unwrap();
         assert_eq!((output.status.code(), fake.state().keys.is_empty()), (Some(code), code != 0), "{output:?}");
+        assert_eq!(text(&output.stdout).contains("nothing was traded"), code != 0, "{output:?}");
     }
 }
 
@@ -191,7 +192,7 @@ async fn a_new_key_is_suggested_only_to_those_who_gave_one() {
     let fake = Fake::start().await;
     let error = async |args: &[&str]| {
         let output = bazaar(&fake, &[&["trade", "buy", "BoarCo", "999999"], args].concat()).await;
-        assert_eq!(output.status.code(), Some(5));
+        ended(&output, 5, "insufficient_quantity");
         text(&output.stderr)
     };
     assert!(!error(&[]).await.contains("key"));
@@ -206,8 +207,8 @@ async fn an_order_is_found_by_its_key() {
     let by_number = bazaar(&fake, &order(&["1"])).await;
     let by_key = bazaar(&fake, &order(&["--key", "my key"])).await;
     assert_eq!((by_key.status.code(), text(&by_key.stdout)), (Some(0), text(&by_number.stdout)));
-    assert_eq!(bazaar(&fake, &order(&["--key", "other"])).await.status.code(), Some(5));
-    assert_eq!(bazaar(&fake, &order(&[])).await.status.code(), Some(2));
+    ended(&bazaar(&fake, &order(&["--key", "other"])).await, 5, "no trade was decided under this key");
+    ended(&bazaar(&fake, &order(&[])).await, 2, "required arguments were not provided");
 }
 
 #[tokio::test]
@@ -346,10 +347,10 @@ async fn errors_are_one_line_with_the_next_step() {
     assert_eq!(missing.status.code(), Some(1));
     assert!(text(&missing.stderr).contains("--config"), "{}", text(&missing.stderr));
     let unknown = bazaar(&fake, &["query", "Nobody"]).await;
-    assert_eq!(unknown.status.code(), Some(5));
+    ended(&unknown, 5, "stock_not_found; list all stocks");
     // On a busy machine, the command also says that it waits.
     assert_eq!(text(&unknown.stderr).lines().filter(|line| !line.starts_with("waiting for ")).count(), 1);
     let (_socket, address) = closed_port().await;
     let refused = bazaar(&fake, &["order", "1", "--url", &format!("http://{address}")]).await;
-    assert!(!refused.status.success());
+    ended(&refused, 3, &format!("cannot connect to http://{address}"));
 }

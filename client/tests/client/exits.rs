@@ -1,23 +1,13 @@
 //! Exit codes, errors, colours and environment variables.
 
-use std::{
-    fs::File,
-    process::{Output, Stdio},
-};
+use std::{fs::File, process::Stdio};
 
 use serde_json::Value;
 
 use crate::{
     fake::Fake,
-    support::{bazaar, closed_port, cluster_of_one, command, in_time, text, write_config},
+    support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text, write_config},
 };
-
-fn ended(output: &Output, code: i32, hint: &str) {
-    let stderr = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
-    assert!(stderr.contains(hint), "'{hint}' is missing: {stderr}");
-    assert!(stderr.lines().filter(|line| line.starts_with("error: ")).count() <= 1, "{stderr}");
-}
 
 #[tokio::test]
 async fn every_exit_code_comes_with_the_next_step() {
@@ -196,7 +186,8 @@ async fn environment_variables_set_flags_and_the_command_line_wins() {
     for value in ["0", "false", "1", "true"] {
         let mut command = command(&fake, &check);
         let output = in_time(command.env("BAZAAR_CHECK_ALLOW_UNREACHABLE", value).output()).await.unwrap();
-        assert_eq!(output.status.code(), Some(1), "'{value}' is a valid value");
+        // The value is valid, so the command gets as far as its configuration.
+        ended(&output, 1, "no/such/file");
     }
 }
 

@@ -1,7 +1,7 @@
 //! A fake frontend, catalog and replica in one, with faults that tests can switch on.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::SocketAddr,
     sync::Arc,
     time::Duration,
@@ -18,20 +18,29 @@ use axum::{
 use bazaar_protocol::{
     ErrorKind,
     api::{OrderView, StockView, TradeBody},
+    limits::{PAGE_ORDERS_MAX, PAGE_STOCKS_MAX},
 };
-use bazaar_shop::{Cents, IdempotencyKey, Side, StockName, Timestamp};
+use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side, StockName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 /// The initial quantity of each stock.
 const LISTED: u64 = 1_000;
+/// The most entries that a replica returns for one request.
+pub(crate) const LOG_ENTRIES_MAX: usize = 1_000;
 
 /// The data of the fake, and its faults.
 #[derive(Debug, Default)]
 pub(crate) struct FakeState {
     pub(crate) stocks: BTreeMap<StockName, StockView>,
     pub(crate) orders: Vec<OrderView>,
+    /// The ids of the open holds.
+    pub(crate) holds: BTreeSet<u64>,
+    /// This many events, which change nothing, follow the last order.
+    pub(crate) late_events: u64,
+    /// Pages have at most this many items, whatever their limit. A frontend ends a page early too.
+    pub(crate) page_items_max: Option<usize>,
     /// The order with this number is reported as not found.
     pub(crate) lost: Option<u64>,
     /// This many trades get 503 and do not happen.
@@ -97,12 +106,46 @@ impl Fake {
         serve(&self.state).await
     }
 
+    /// Adds orders that buy and sell one unit of BoarCo in turn, without a request.
+    pub(crate) fn make_orders(&self, count: usize) {
+        let FakeState { stocks, orders, .. } = &mut *self.state();
+        let stock = stocks.get_mut(&StockName::new("BoarCo").unwrap()).unwrap();
+        for _ in 0..count {
+            let number = orders.len() as u64 + 1;
+            let (side, left) = if number % 2 == 1 { (Side::Buy, LISTED - 1) } else { (Side::Sell, LISTED) };
+            *stock = StockView { quantity: left, on_hand: left, trade_volume: number, version: number + 1, ..*stock };
+            let key = IdempotencyKey::new(&format!("k{number}")).unwrap();
+            orders.push(new_order(number, stock, side, Quantity::new(1).unwrap(), key));
+        }
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
         self.state.lock()
+    }
+}
+
+/// The order that has left `stock` as it is now.
+fn new_order(number: u64, stock: &StockView, side: Side, quantity: Quantity, key: IdempotencyKey) -> OrderView {
+    OrderView {
+        transaction_number: None,
+        number,
+        name: stock.name,
+        side,
+        quantity,
+        price: stock.price,
+        stock_version: stock.version,
+        time: Timestamp::default(),
+        reference: None,
+        key,
+        account: None,
+        basket: None,
+        returns: None,
+        restock: None,
+        returned: None,
     }
 }
 
@@ -117,6 +160,9 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/orders/{number}", get(order))
         .route("/orders/by-key/{key}", get(order_by_key))
         .route("/events", get(events))
+        .route("/baskets", get(holds))
+        .route("/baskets/{id}/cancel", post(cancel))
+        .route("/accounts/{id}", get(account))
         .route("/health", get(health))
         .route("/admin/audit", get(async || Json(json!({"data": []}))))
         .route("/admin/digest", get(digest))
@@ -132,6 +178,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
 }
 
 type Shared = State<Arc<Mutex<FakeState>>>;
+type Parameters = Query<HashMap<String, String>>;
 
 async fn withhold(State(state): Shared, method: Method, response: Response) -> Response {
     if method == Method::POST && state.lock().is_silent {
@@ -142,7 +189,8 @@ async fn withhold(State(state): Shared, method: Method, response: Response) -> R
 
 fn error(kind: ErrorKind) -> Response {
     let status = StatusCode::from_u16(kind.status()).unwrap();
-    let mut body = json!({"error": {"code": kind.status(), "message": "for a test", "kind": kind}});
+    // Commands show the message, so a test can tell from it which error has ended a command.
+    let mut body = json!({"error": {"code": kind.status(), "message": kind.as_str(), "kind": kind}});
     // Only trades get errors of these kinds here.
     match kind {
         ErrorKind::InsufficientQuantity => body["error"]["outcome"] = "not_applied".into(),
@@ -152,9 +200,62 @@ fn error(kind: ErrorKind) -> Response {
     (status, Json(body)).into_response()
 }
 
-async fn stocks(State(state): Shared) -> Json<Value> {
+impl FakeState {
+    /// Cuts the first page off `items`. Returns it with the cursor of the next page, which is the `field` of its last
+    /// item, or null if no item follows.
+    fn page(&self, query: &Parameters, field: &str, mut items: impl Iterator<Item = Value>) -> (Vec<Value>, Value) {
+        let limit: usize = query["limit"].parse().unwrap();
+        assert!((1..=PAGE_ORDERS_MAX.min(PAGE_STOCKS_MAX)).contains(&limit), "a frontend rejects the limit {limit}");
+        let page: Vec<_> = items.by_ref().take(limit.min(self.page_items_max.unwrap_or(limit))).collect();
+        let next = items.next().and(page.last()).map_or(Value::Null, |last| last[field].clone());
+        (page, next)
+    }
+
+    /// The stocks that match the parameters `after` and `prefix`.
+    fn stocks_of(&self, query: &Parameters) -> impl Iterator<Item = &StockView> {
+        let [after, prefix] = ["after", "prefix"].map(|name| query.get(name).cloned().unwrap_or_default());
+        self.stocks
+            .values()
+            .filter(move |stock| *stock.name.as_str() > *after && stock.name.as_str().starts_with(&prefix))
+    }
+}
+
+fn number(query: &Parameters, name: &str) -> Option<u64> {
+    query.get(name).map(|text| text.parse().unwrap())
+}
+
+async fn stocks(State(state): Shared, query: Parameters) -> Json<Value> {
     let state = state.lock();
-    Json(json!({"data": state.stocks.values().collect::<Vec<_>>()}))
+    let stocks = state.stocks_of(&query).map(|stock| json!(stock));
+    if !query.contains_key("limit") {
+        return Json(json!({"data": stocks.collect::<Vec<_>>()}));
+    }
+    let (page, next) = state.page(&query, "name", stocks);
+    Json(json!({"data": page, "next_after": next}))
+}
+
+/// Every account owns one unit of each stock.
+async fn account(State(state): Shared, Path(id): Path<String>, query: Parameters) -> Json<Value> {
+    let state = state.lock();
+    let positions = state.stocks_of(&query).map(|stock| json!({"name": stock.name, "quantity": 1, "held": 0}));
+    let (page, next) = state.page(&query, "name", positions);
+    Json(json!({"data": {"id": id, "positions": page}, "next_after": next}))
+}
+
+fn basket(id: u64, state: &str) -> Value {
+    json!({"id": id, "state": state, "lines": [], "total": 0, "orders": [], "time": Timestamp::default(), "key": "k"})
+}
+
+async fn holds(State(state): Shared, query: Parameters) -> Json<Value> {
+    let state = state.lock();
+    let rest = state.holds.range(number(&query, "after").unwrap_or(0) + 1..);
+    let (page, next) = state.page(&query, "id", rest.map(|id| basket(*id, "held")));
+    Json(json!({"data": page, "next_after": next}))
+}
+
+async fn cancel(State(state): Shared, Path(id): Path<u64>) -> Json<Value> {
+    state.lock().holds.remove(&id);
+    Json(json!({"data": basket(id, "cancelled")}))
 }
 
 async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
@@ -193,29 +294,8 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
     stock.on_hand = stock.quantity;
     stock.trade_volume += quantity;
     stock.version += 1;
-    let stock_version = stock.version;
-    let price = stock.price;
-    let TradeBody { name, side, quantity, reference, .. } = body;
-    let kept = IdempotencyKey::new(&key).unwrap();
-    let transaction_number = None;
-    let time = Default::default();
-    let order = OrderView {
-        transaction_number,
-        number,
-        name,
-        side,
-        quantity,
-        price,
-        stock_version,
-        time,
-        reference,
-        key: kept,
-        account: None,
-        basket: None,
-        returns: None,
-        restock: None,
-        returned: None,
-    };
+    let order = new_order(number, stock, body.side, body.quantity, IdempotencyKey::new(&key).unwrap());
+    let order = OrderView { reference: body.reference, ..order };
     let receipt = OrderView { transaction_number: Some(number), ..order.clone() };
     state.orders.push(order);
     state.receipts.insert(key, receipt.clone());
@@ -297,10 +377,9 @@ async fn order_by_key(State(state): Shared, Path(key): Path<String>) -> Response
     }
 }
 
-async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String>>) -> Json<Value> {
+async fn orders(State(state): Shared, query: Parameters) -> Json<Value> {
     let state = state.lock();
-    let number = |name: &str| query.get(name).map(|text| text.parse::<u64>().unwrap());
-    let numbers = number("after").unwrap_or(0) + 1..number("before").unwrap_or(u64::MAX);
+    let numbers = number(&query, "after").unwrap_or(0) + 1..number(&query, "before").unwrap_or(u64::MAX);
     let is_wanted = |order: &&OrderView| {
         numbers.contains(&order.number) && query.get("name").is_none_or(|name| order.name.as_str() == name.as_str())
     };
@@ -309,8 +388,7 @@ async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String
     if is_descending {
         rest.reverse();
     }
-    let page = &rest[..rest.len().min(query["limit"].parse().unwrap())];
-    let next = (rest.len() > page.len()).then(|| page.last().unwrap().number);
+    let (page, next) = state.page(&query, "number", rest.into_iter().map(|order| json!(order)));
     let field = if is_descending { "next_before" } else { "next_after" };
     Json(json!({"data": page, field: next}))
 }
@@ -339,11 +417,12 @@ async fn inventory(State(state): Shared) -> Json<Value> {
         value
     };
     let stocks: Vec<_> = state.stocks.values().map(listed).collect();
-    Json(json!({"data": {"log_index": state.orders.len(), "events": state.orders.len() + 1, "stocks": stocks}}))
+    let events = state.orders.len() as u64 + 1 + state.late_events;
+    Json(json!({"data": {"log_index": state.orders.len(), "events": events, "stocks": stocks}}))
 }
 
-/// One event lists all stocks, and the orders follow. There is only one page.
-async fn events(State(state): Shared) -> Json<Value> {
+/// One event lists all stocks, and the orders follow.
+async fn events(State(state): Shared, query: Parameters) -> Json<Value> {
     let state = state.lock();
     let time = Timestamp::default();
     let listed: Vec<_> = state.stocks.keys().map(|name| json!({"name": name, "on_hand": LISTED, "held": 0})).collect();
@@ -355,13 +434,19 @@ async fn events(State(state): Shared) -> Json<Value> {
             json!({"number": order.number + 1, "time": time, "type": "order", "changes": changes, "order": order}),
         );
     }
-    Json(json!({"data": events, "next_after": null}))
+    for _ in 0..state.late_events {
+        events.push(json!({"number": events.len() + 1, "time": time, "type": "stock_changed", "changes": []}));
+    }
+    let rest = events.into_iter().skip(number(&query, "after").unwrap_or(0) as usize);
+    let (page, next) = state.page(&query, "number", rest);
+    Json(json!({"data": page, "next_after": next}))
 }
 
 async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Json<Value> {
     let state = state.lock();
     let after = query["after"];
     let limit = query["limit"] as usize;
+    assert!(limit <= LOG_ENTRIES_MAX, "a replica rejects the limit {limit}");
     let entry = |order: &OrderView| {
         let item = json!({"text": format!("{} {} {}", order.side, order.quantity, order.name), "key": order.key});
         json!({"index": order.number, "term": 5, "committed": true, "kind": "trades", "items": [item]})

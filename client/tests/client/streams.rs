@@ -5,8 +5,6 @@ use std::{
     time::Duration,
 };
 
-use bazaar_protocol::api::OrderView;
-use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side, StockName};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -15,7 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    fake::Fake,
+    fake::{Fake, LOG_ENTRIES_MAX},
     support::{bazaar, cluster_of_one, command, in_time, text},
 };
 
@@ -69,40 +67,16 @@ impl Running {
     }
 }
 
-fn make_orders(fake: &Fake, count: u64) {
-    let mut state = fake.state();
-    for _ in 0..count {
-        let number = state.orders.len() as u64 + 1;
-        state.orders.push(OrderView {
-            number,
-            name: StockName::new("BoarCo").unwrap(),
-            side: Side::Buy,
-            quantity: Quantity::new(1).unwrap(),
-            price: Cents::new(1_599).unwrap(),
-            stock_version: number + 1,
-            transaction_number: None,
-            time: Default::default(),
-            reference: None,
-            key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
-            account: None,
-            basket: None,
-            returns: None,
-            restock: None,
-            returned: None,
-        });
-    }
-}
-
 #[tokio::test]
 async fn followed_orders_are_complete_and_in_order_after_disconnects() {
     let fake = Fake::start().await;
-    make_orders(&fake, 7);
+    fake.make_orders(7);
     fake.state().stream_breaks_after = Some(3);
     let mut running = Running::start(&fake, &["orders", "--follow", "--after", "2", "--output", "json"]);
     for expected in 3..=7 {
         assert_eq!(running.number("number").await, expected);
     }
-    make_orders(&fake, 1);
+    fake.make_orders(1);
     assert_eq!(running.number("number").await, 8);
     let output = running.interrupt().await;
     assert_eq!(output.status.code(), Some(0));
@@ -113,10 +87,10 @@ async fn followed_orders_are_complete_and_in_order_after_disconnects() {
 #[tokio::test]
 async fn follow_shows_only_new_orders_and_ends_at_the_limit() {
     let fake = Fake::start().await;
-    make_orders(&fake, 5);
+    fake.make_orders(5);
     let mut running = Running::start(&fake, &["orders", "--follow", "--limit", "2", "--output", "json"]);
     until(|| !fake.state().streams.is_empty()).await;
-    make_orders(&fake, 3);
+    fake.make_orders(3);
     assert_eq!((running.number("number").await, running.number("number").await), (6, 7));
     let output = in_time(running.child.wait_with_output()).await.unwrap();
     assert_eq!(output.status.code(), Some(0));
@@ -125,7 +99,7 @@ async fn follow_shows_only_new_orders_and_ends_at_the_limit() {
 #[tokio::test]
 async fn followed_orders_start_again_with_another_cluster() {
     let fake = Fake::start().await;
-    make_orders(&fake, 5);
+    fake.make_orders(5);
     let mut running = Running::start(&fake, &["orders", "--follow", "--after", "4", "--output", "json"]);
     assert_eq!(running.number("number").await, 5);
     fake.state().orders.truncate(2);
@@ -140,7 +114,7 @@ async fn a_followed_log_starts_again_with_another_cluster() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;
-    make_orders(&fake, 5);
+    fake.make_orders(5);
     fake.state().cluster_id = Some("bazaar-1".into());
     let args = ["log", "--follow", "--limit", "2", "--config", &config, "--output", "json"];
     let mut running = Running::start(&fake, &args);
@@ -159,7 +133,7 @@ async fn a_followed_log_starts_again_with_another_cluster() {
 #[tokio::test]
 async fn a_skipped_order_is_an_error() {
     let fake = Fake::start().await;
-    make_orders(&fake, 5);
+    fake.make_orders(5);
     fake.state().stream_skips = Some(3);
     let output = bazaar(&fake, &["orders", "--follow", "--after", "0"]).await;
     assert_eq!(output.status.code(), Some(1));
@@ -168,16 +142,21 @@ async fn a_skipped_order_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_followed_log_shows_new_entries_until_ctrl_c() {
+async fn a_followed_log_shows_every_new_entry_until_ctrl_c() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;
-    make_orders(&fake, 5);
+    fake.make_orders(5);
     let args = ["log", "--follow", "--limit", "2", "--config", &config, "--output", "json"];
     let mut running = Running::start(&fake, &args);
     assert_eq!((running.number("index").await, running.number("index").await), (4, 5));
-    make_orders(&fake, 2);
-    assert_eq!((running.number("index").await, running.number("index").await), (6, 7));
+    // The second time, the command needs three requests to catch up.
+    for new in [6..=7, 8..=8 + 2 * LOG_ENTRIES_MAX] {
+        fake.make_orders(new.clone().count());
+        for index in new {
+            assert_eq!(running.number("index").await, index as u64);
+        }
+    }
     assert_eq!(running.interrupt().await.status.code(), Some(0));
 }
 

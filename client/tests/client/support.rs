@@ -50,6 +50,15 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
+/// Checks that a command has ended with this exit code, and with `hint` in its standard error.
+#[track_caller]
+pub(crate) fn ended(output: &Output, code: i32, hint: &str) {
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{stderr}");
+    assert!(stderr.contains(hint), "'{hint}' is missing: {stderr}");
+    assert!(stderr.lines().filter(|line| line.starts_with("error: ")).count() <= 1, "{stderr}");
+}
+
 /// Writes the configuration of a cluster with one replica, where all addresses belong to the fake.
 pub(crate) async fn cluster_of_one(fake: &Fake, folder: &Path) -> String {
     let catalog = fake.another().await;

@@ -214,6 +214,7 @@ mod tests {
     fn the_defaults_are_five_clients_and_probabilities_up_to_80_percent() {
         let args = Words::parse_from(["sweep"]).args;
         assert_eq!((args.clients, args.probs), (5, vec![0, 20, 40, 60, 80]));
-        assert!(Words::try_parse_from(["sweep", "--probs", "101"]).is_err());
+        let error = Words::try_parse_from(["sweep", "--probs", "101"]).err().unwrap().to_string();
+        assert!(error.contains("101 is not in 0..=100"), "{error}");
     }
 }

@@ -324,7 +324,8 @@ mod tests {
     }
 
     fn archive() -> Vec<u8> {
-        let content = vec![7; 300_000];
+        // The bytes differ, so that chunks in a wrong order change the checksum.
+        let content: Vec<u8> = (0..251).cycle().take(300_000).collect();
         let manifest = Manifest {
             cluster_id: "c".into(),
             replica: 1,
@@ -357,15 +358,20 @@ mod tests {
         let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
         let mut flipped = archive.clone();
         flipped[archive.len() / 2] ^= 1;
-        for (chunks, aborts) in [(vec![half.clone()], true), (vec![half], false), (vec![flipped.into()], false)] {
-            receive(response(chunks, aborts).await, write()).await.unwrap_err();
+        for (chunk, aborts, reason) in [
+            (half.clone(), true, "connection lost"),
+            (half, false, "truncated: the file ends in file '000007.sst'"),
+            (flipped.into(), false, "damaged: the checksum of file '000007.sst' is wrong"),
+        ] {
+            let error = receive(response(vec![chunk], aborts).await, write()).await.unwrap_err().to_string();
+            assert!(error.starts_with(reason), "{error}");
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         }
         // The file of an interrupted backup may have another mode.
         let left = folder.path().join("backup.partial");
         fs::write(&left, "half").unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
-        let chunks = archive.chunks(70_000).map(Bytes::copy_from_slice).collect();
+        let chunks = archive.chunks(archive.len() / (2 * CHUNKS_WAITING_MAX + 1)).map(Bytes::copy_from_slice).collect();
         receive(response(chunks, false).await, write()).await.unwrap();
         assert_eq!(fs::read(&file).unwrap(), archive);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
@@ -419,7 +425,8 @@ mod tests {
         let file = folder.path().join("backup");
         let draft = DraftFile::begin(&file).unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
-        draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
+        let error = draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
+        assert_eq!(error.to_string(), "truncated: the file ends in the header");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         fs::write(&file, "letters").unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));

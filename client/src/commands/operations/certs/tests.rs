@@ -84,7 +84,7 @@ fn a_failed_renewal_changes_nothing_and_links_stay_links() {
     // Makes the last file fail.
     let blocked = certs.join("monitor.pem.new");
     std::fs::create_dir(&blocked).unwrap();
-    renewed().unwrap_err();
+    assert_eq!(renewed().unwrap_err().to_string(), format!("cannot create {}", blocked.display()));
     assert_eq!(std::fs::read(&elsewhere).unwrap(), before);
     assert!(!dir.path().join("elsewhere.key.new").exists());
     std::fs::remove_dir(&blocked).unwrap();
@@ -138,7 +138,8 @@ async fn clients_trust_renewed_certificates_but_not_those_of_another_authority()
     initialised(other.path()).unwrap();
     let foreign = other.path().join("certs").join("authority.pem").to_string_lossy().into_owned();
     let stranger = Connector::load(foreign, None).unwrap();
-    assert!(connect(&stranger, &config).await.is_err());
+    let error = format!("{:#}", connect(&stranger, &config).await.unwrap_err());
+    assert!(error.contains("invalid peer certificate"), "{error}");
 }
 
 #[test]

@@ -83,10 +83,22 @@ fn later_runs_apply_changes_and_keep_all_secrets() {
 #[test]
 fn invalid_arguments_write_nothing() {
     let dir = TempDir::new().unwrap();
-    for arguments in
-        ["", "a A", "a=p b=p", "a:80", "root@a", "a,b", "0.0.0.0", "10.0.0.256", "a=", "a'b", "a --allow 10.0.0.0/33"]
-    {
-        assert!(run_in(&dir, arguments).is_err(), "{arguments}");
+    let no_host = "expected a host name or an IP address";
+    for (arguments, reason) in [
+        ("", "does not exist; name the hosts"),
+        ("a A", "two hosts are called a"),
+        ("a=p b=p", "two hosts are called p"),
+        ("a:80", no_host),
+        ("root@a", no_host),
+        ("a,b", no_host),
+        ("0.0.0.0", "is not the address of one host"),
+        ("10.0.0.256", no_host),
+        ("a=", no_host),
+        ("a'b", no_host),
+        ("a --allow 10.0.0.0/33", "expected an IP address or a network"),
+    ] {
+        let error = run_in(&dir, arguments).unwrap_err().to_string();
+        assert!(error.contains(reason), "{arguments}: {error}");
         assert!(contents(dir.path()).is_empty(), "{arguments}");
     }
 }
