@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use bazaar_harness::{
     checkout::{Checkout, sections},
     project,
+    refusal::check_reason,
 };
 
 #[test]
@@ -33,6 +34,9 @@ fn the_commands_of_the_readme_work() -> Result<()> {
 #[test]
 fn no_block_is_overlooked() -> Result<()> {
     ensure!(sections("## New\n1. Step\n   ```sh\n   false\n   ```\n")? == [("New", "false\n".to_owned())]);
-    ensure!(sections("```\nfalse\n```\n").is_err() && sections("```bash\nfalse\n```\n").is_err());
+    for language in ["", "bash"] {
+        let text = format!("```{language}\nfalse\n```\n");
+        check_reason(&format!("{:?}", sections(&text)), &format!("has the unknown language '{language}'"))?;
+    }
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! A cluster with TLS and tokens.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, tokens::tokens_file};
+use bazaar_harness::{Cluster, refusal::check_error, tokens::tokens_file};
+use bazaar_protocol::ErrorKind;
 use tempfile::TempDir;
 
 #[tokio::test]
 async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     let folder = TempDir::new()?;
     let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
-    ensure!(cluster.trade("k", "S1", "buy", 1).await?.0 == 401, "a trade without a token was not rejected");
+    check_error(&cluster.trade("k", "S1", "buy", 1).await?, ErrorKind::Unauthenticated, "missing token")?;
     cluster.run_bazaar("buy", &["buy", "S1", "2", "--token", "till"]).await?;
     let shown = cluster.run_json("lookup", &["lookup", "S1", "--token", "till"]).await?;
     ensure!(shown["stock"]["trade_volume"] == 2, "expected only the trade with the token, got {shown}");

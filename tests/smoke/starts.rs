@@ -9,7 +9,7 @@ use bazaar_harness::{Cluster, Name, process::binary};
 fn refusal(binary_name: &str, arguments: &[String]) -> Result<String> {
     let output = Command::new(binary(binary_name)).args(arguments).output()?;
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(!output.status.success(), "{binary_name} started");
+    ensure!(output.status.code() == Some(1), "{binary_name} ended with {}:\n{error}", output.status);
     let errors: Vec<&str> = error.lines().filter(|line| line.starts_with("error: ")).collect();
     ensure!(errors.len() == 1, "expected one error message, got:\n{error}");
     Ok(errors[0].to_owned())
@@ -61,7 +61,7 @@ fn a_broken_configuration_is_named() -> Result<()> {
         ensure!(error.contains("cluster.toml") && error.contains("no_such_setting"), "{error}");
         fs::remove_file(cluster.config())?;
         let error = refused(&cluster, name)?;
-        ensure!(error.contains("cannot read"), "{error}");
+        ensure!(error.contains("cannot read") && error.contains("cluster.toml: No such file"), "{error}");
     }
     Ok(())
 }
@@ -73,7 +73,7 @@ fn a_folder_with_other_files_is_refused_and_not_changed() -> Result<()> {
         fs::create_dir(cluster.data(name))?;
         fs::write(cluster.data(name).join("letters.txt"), "private")?;
         let error = refused(&cluster, name)?;
-        ensure!(error.contains("letters.txt"), "{error}");
+        ensure!(error.contains("is not a data directory, but contains \"letters.txt\""), "{error}");
         ensure!(fs::read_dir(cluster.data(name))?.count() == 1, "the folder was changed");
     }
     Ok(())
@@ -86,7 +86,7 @@ fn a_folder_that_cannot_be_written_is_named() -> Result<()> {
         // A file with the folder's name, so that not even root can create the folder.
         fs::write(cluster.data(name), "")?;
         let error = refused(&cluster, name)?;
-        ensure!(error.contains("cannot create"), "{error}");
+        ensure!(error.contains("cannot create") && error.contains(&*cluster.data(name).to_string_lossy()), "{error}");
     }
     Ok(())
 }

@@ -3,7 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, openapi::Document, wait_until};
+use bazaar_harness::{
+    Cluster, Name,
+    openapi::Document,
+    refusal::{check_error, check_reason, read_error},
+    wait_until,
+};
+use bazaar_protocol::{ErrorKind, limits::INTERNAL_BODY_BYTES_MAX};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 use tokio::{
@@ -21,73 +27,41 @@ fn address(cluster: &Cluster, name: Name) -> String {
     cluster.url_of(name).trim_start_matches("http://").to_owned()
 }
 
-/// Sends bytes and reads until the head of the response is complete or the connection closes.
-async fn send_raw(address: &str, bytes: &[u8]) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    // The service may answer and close the connection before it has read everything.
-    let _ = stream.write_all(bytes).await;
-    let mut answer = Vec::new();
-    let mut buffer = [0; 4_096];
-    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        match timeout(ANSWER_TIMEOUT, stream.read(&mut buffer))
-            .await
-            .context("neither an answer nor a closed connection")?
-        {
-            Ok(0) | Err(_) => break,
-            Ok(read) => answer.extend_from_slice(&buffer[..read]),
-        }
-    }
-    Ok(String::from_utf8_lossy(&answer).into_owned())
-}
-
 fn post(headers: &str, body: &[u8]) -> Vec<u8> {
     let key = if headers.contains("idempotency-key") { "" } else { "idempotency-key: k\r\n" };
     let head = format!("POST /orders HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n{key}{headers}\r\n");
     [head.as_bytes(), body].concat()
 }
 
-/// Name, bytes and accepted statuses of each request. An empty status means that the connection is closed.
-fn malformed_requests() -> Vec<(&'static str, Vec<u8>, &'static [&'static str])> {
+/// Name and bytes of each request, and the status and the reason of its rejection. The reason is empty if the HTTP
+/// library rejects the request, because that sends no body.
+fn malformed_requests() -> Vec<(&'static str, Vec<u8>, u16, &'static str)> {
     let trade = br#"{"name":"S1","type":"buy","quantity":1}"#;
-    let long = "x".repeat(70_000);
-    let deep = format!("{{\"name\":{}", "[".repeat(100_000));
-    let chunks = format!("{:x}\r\n{}\r\n", 60_000, "y".repeat(60_000)).repeat(20) + "0\r\n\r\n";
+    let with = |header: &str| post(&format!("{header}\r\ncontent-length: {}\r\n", trade.len()), trade);
     let framed = |body: &[u8]| post(&format!("content-length: {}\r\n", body.len()), body);
+    let chunked = |headers: &str, chunks: &[u8]| post(&format!("{headers}transfer-encoding: chunked\r\n"), chunks);
+    let long = "x".repeat(70_000);
+    // It is below the limit of a body, so that it reaches the parser.
+    let deep = format!("{{\"name\":{}", "[".repeat(10_000));
+    // They exceed the larger limit of a replica too.
+    let chunks =
+        format!("{:x}\r\n{long}\r\n", long.len()).repeat(INTERNAL_BODY_BYTES_MAX / long.len() + 1) + "0\r\n\r\n";
+    let no_object = "request body is not a JSON object";
     vec![
-        ("two lengths", post("content-length: 39\r\ncontent-length: 40\r\n", trade), &["400", ""]),
-        (
-            "a length and chunks",
-            post("content-length: 5\r\ntransfer-encoding: chunked\r\n", b"0\r\n\r\nGET /"),
-            &["400", ""],
-        ),
-        ("a long header", post(&format!("x-long: {long}\r\ncontent-length: 39\r\n"), trade), &["431", ""]),
-        (
-            "a long path",
-            format!("GET /stocks/{long} HTTP/1.1\r\nhost: x\r\n\r\n").into_bytes(),
-            &["400", "414", "431", ""],
-        ),
-        ("a deep body", framed(deep.as_bytes()), &["400", "413"]),
-        (
-            "a large chunked body",
-            [post("transfer-encoding: chunked\r\n", b""), chunks.into_bytes()].concat(),
-            &["413", ""],
-        ),
-        ("a compressed body", post("content-encoding: gzip\r\ncontent-length: 3\r\n", b"abc"), &["415"]),
-        ("bytes that are not HTTP", b"\x16\x03\x01 hello\r\n\r\n".to_vec(), &["400", ""]),
-        ("a body that is not UTF-8", framed(b"{\"name\":\"\xff\xfe\",\"type\":\"buy\",\"quantity\":1}"), &["400"]),
-        ("a byte order mark", framed(b"\xef\xbb\xbf{\"name\":\"S1\",\"type\":\"buy\",\"quantity\":1}"), &["400"]),
-        (
-            "a key that is not printable",
-            post("idempotency-key: a\u{b}b\r\ncontent-length: 39\r\n", trade),
-            &["400", ""],
-        ),
-        ("two keys", post("idempotency-key: a\r\nidempotency-key: b\r\ncontent-length: 39\r\n", trade), &["400"]),
-        ("two hosts", post("host: y\r\ncontent-length: 39\r\n", trade), &["400"]),
-        (
-            "two media types",
-            post("content-type: application/vnd.bazaar.record.v4\r\ncontent-length: 39\r\n", trade),
-            &["415"],
-        ),
+        ("two lengths", with("content-length: 40"), 400, ""),
+        ("a length and chunks", chunked("content-length: 5\r\n", b"0\r\n\r\nGET /"), 400, no_object),
+        ("a long header", with(&format!("x-long: {long}")), 431, ""),
+        ("a long path", format!("GET /stocks/{long} HTTP/1.1\r\nhost: x\r\n\r\n").into_bytes(), 431, ""),
+        ("a deep body", framed(deep.as_bytes()), 400, "a list at line 1"),
+        ("a large chunked body", chunked("", chunks.as_bytes()), 413, "request body is larger than"),
+        ("a compressed body", with("content-encoding: gzip"), 415, "unsupported content encoding"),
+        ("bytes that are not HTTP", b"\x16\x03\x01 hello\r\n\r\n".to_vec(), 400, ""),
+        ("a body that is not UTF-8", framed(b"{\"name\":\"\xff\xfe\"}"), 400, "invalid unicode"),
+        ("a byte order mark", framed(&[b"\xef\xbb\xbf", &trade[..]].concat()), 400, no_object),
+        ("a key that is not printable", with("idempotency-key: a\u{b}b"), 400, ""),
+        ("two keys", with("idempotency-key: a\r\nidempotency-key: b"), 400, "more than one Idempotency-Key"),
+        ("two hosts", with("host: y"), 400, "duplicate Host header"),
+        ("two media types", with("content-type: application/vnd.bazaar.record.v4"), 415, "unsupported media type"),
     ]
 }
 
@@ -96,11 +70,12 @@ async fn malformed_requests_are_rejected_and_change_nothing() -> Result<()> {
     let cluster = Cluster::start().await?;
     let before = cluster.stock("S1").await?;
     for name in [Name::Frontend(1), Name::Replica(cluster.leader().await?)] {
-        for (what, bytes, wanted) in malformed_requests() {
-            let answer = send_raw(&address(&cluster, name), &bytes).await?;
-            let status = answer.split(' ').nth(1).unwrap_or_default();
-            let refused = wanted.contains(&status) || (status.starts_with('4') && name != Name::Frontend(1));
-            ensure!(refused, "{what} at {name} got: {answer}");
+        for (what, bytes, status, reason) in malformed_requests() {
+            let answer = answers(&address(&cluster, name), &bytes).await?;
+            let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+            let is_rejected = head.starts_with(&format!("HTTP/1.1 {status} ")) && body.is_empty() == reason.is_empty();
+            ensure!(is_rejected && !body.contains("HTTP/1.1"), "{what} at {name} got: {answer}");
+            check_reason(body, reason).with_context(|| format!("{what} at {name}"))?;
         }
     }
     ensure!(cluster.stock("S1").await? == before, "a malformed request changed a stock");
@@ -244,9 +219,13 @@ async fn replicas_and_frontends_parse_order_numbers_alike() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.trade("first", "S1", "buy", 1).await?;
     for name in [Name::Frontend(1), Name::Replica(cluster.leader().await?)] {
-        for (number, wanted) in [("1", 200), ("01", 200), ("+1", 400), ("-1", 400), ("%2B1", 400), ("1.0", 400)] {
-            let (status, body) = cluster.get(&format!("{}/orders/{number}", cluster.url_of(name))).await?;
-            ensure!(status == wanted, "{number} at {name}: {status} {body}");
+        let order = async |number| cluster.get(&format!("{}/orders/{number}", cluster.url_of(name))).await;
+        for number in ["1", "01"] {
+            let (status, body) = order(number).await?;
+            ensure!(status == 200 && body["data"]["key"] == "first", "{number} at {name}: {status} {body}");
+        }
+        for number in ["+1", "-1", "%2B1", "1.0"] {
+            check_error(&order(number).await?, ErrorKind::InvalidRequest, "a whole number")?;
         }
     }
     Ok(())
@@ -258,14 +237,13 @@ async fn errors_of_a_batch_name_the_wrong_value() -> Result<()> {
     let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1.5});
     let answer = cluster.client().post(&url).json(&json!({ "orders": [order] })).send().await?;
-    let status = answer.status();
-    let body = answer.text().await?;
-    ensure!(status == 400 && body.contains("1.5"), "{status} {body}");
+    read_error(answer, ErrorKind::InvalidRequest, "expected a whole number, got 1.5").await?;
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1});
-    for (header, value) in [("idempotency-key", ""), ("if-match", "\"1\"")] {
+    for (header, value, reason) in
+        [("idempotency-key", "", "idempotency key must be"), ("if-match", "\"1\"", "a batch cannot have If-Match")]
+    {
         let batch = cluster.client().post(&url).header(header, value).json(&json!({ "orders": [order] }));
-        let status = batch.send().await?.status();
-        ensure!(status == 400, "a batch with the header {header}: {value} got {status}");
+        read_error(batch.send().await?, ErrorKind::InvalidRequest, reason).await?;
     }
     Ok(())
 }
@@ -276,8 +254,7 @@ async fn internal_paths_are_not_on_the_public_listener() -> Result<()> {
     let internal =
         ["/invalidation", "/invalidation/S1", "/rm?stock_name=S1", "/metrics", "/admin/raft", "/link", "/frontends"];
     for path in internal {
-        let (status, body) = cluster.get(&format!("{}{path}", cluster.url())).await?;
-        ensure!(status == 404 && body["error"]["kind"] == "not_found", "{path}: {status} {body}");
+        check_error(&cluster.get(&format!("{}{path}", cluster.url())).await?, ErrorKind::NotFound, "path not found")?;
     }
     Ok(())
 }
@@ -302,13 +279,13 @@ async fn idle_connections_do_not_block_trades() -> Result<()> {
 }
 
 #[tokio::test]
-async fn http_requests_to_the_raft_listener_are_ignored() -> Result<()> {
+async fn the_raft_listener_serves_no_ordinary_http_request() -> Result<()> {
     let cluster = Cluster::start().await?;
     let service = address(&cluster, Name::Replica(1));
     let port: u16 = service.rsplit(':').next().context("the address has no port")?.parse()?;
     // The Raft listener has the next port.
-    let answer = send_raw(&format!("127.0.0.1:{}", port + 1), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
-    ensure!(!answer.contains("200"), "the Raft listener answered an HTTP request: {answer}");
+    let answer = answers(&format!("127.0.0.1:{}", port + 1), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
+    ensure!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("path not found"), "{answer}");
     wait_until("a trade is accepted", || async {
         cluster.trade("k", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
     })

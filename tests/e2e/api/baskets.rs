@@ -1,8 +1,15 @@
 //! Baskets, holds, returns and accounts over HTTP.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::LISTED_QUANTITY, openapi, wait_until};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::LISTED_QUANTITY,
+    openapi,
+    refusal::{expect_error, read_error},
+    wait_until,
+};
 use bazaar_protocol::{
+    ErrorKind,
     api::{Data, KeyOutcome},
     limits::BATCH_TRADES_MAX,
 };
@@ -38,10 +45,6 @@ pub(crate) async fn data(request: RequestBuilder) -> Result<Value> {
     Ok(exchange(200, request).await?.1["data"].take())
 }
 
-pub(crate) async fn error(status: u16, request: RequestBuilder) -> Result<Value> {
-    Ok(exchange(status, request).await?.1["error"].take())
-}
-
 /// One field of each item in a list.
 pub(crate) fn column(list: &Value, field: &str) -> Value {
     list.as_array().into_iter().flatten().map(|item| item[field].clone()).collect()
@@ -61,8 +64,9 @@ async fn a_hold_ends_once_and_every_retry_shows_it_as_it_is_now() -> Result<()> 
     assert_eq!(column(&data(get(cluster, "/baskets?after=1")).await?, "id"), json!([2]));
 
     let confirm = || post(cluster, "/baskets/1/confirm");
-    error(422, confirm().header("idempotency-key", "first")).await?;
-    assert_eq!(error(400, confirm().json(&json!({"quantity": 1}))).await?["outcome"], "not_applied");
+    expect_error(confirm().header("idempotency-key", "first"), ErrorKind::KeyReused, "already used this").await?;
+    let partly = confirm().json(&json!({"quantity": 1}));
+    assert_eq!(expect_error(partly, ErrorKind::InvalidRequest, "field `quantity`").await?["outcome"], "not_applied");
     let confirmed = data(confirm().header("idempotency-key", "pay")).await?;
     assert_eq!(confirmed["orders"], json!([1, 2]));
     for request in [
@@ -81,17 +85,21 @@ async fn a_hold_ends_once_and_every_retry_shows_it_as_it_is_now() -> Result<()> 
     assert!(matches!(typed.data, KeyOutcome::Basket { basket } if basket.orders == [1, 2]));
 
     assert_eq!(data(post(cluster, "/baskets/2/cancel")).await?["state"], "cancelled");
-    assert_eq!(error(404, keyed(cluster, "/baskets/3/confirm", "early")).await?["outcome"], "not_applied");
+    let early =
+        || expect_error(keyed(cluster, "/baskets/3/confirm", "early"), ErrorKind::BasketNotFound, "basket not found");
+    assert_eq!(early().await?["outcome"], "not_applied");
     data(hold("third", 1)).await?;
-    error(404, keyed(cluster, "/baskets/3/confirm", "early")).await?;
+    early().await?;
     wait_until("the hold expires", || async {
         data(get(cluster, "/baskets/3")).await.ok().filter(|basket| basket["state"] == "expired")
     })
     .await?;
-    for (path, kind) in
-        [("1/cancel", "basket_confirmed"), ("2/confirm", "basket_cancelled"), ("3/confirm", "hold_expired")]
-    {
-        assert_eq!(error(409, post(cluster, &format!("/baskets/{path}"))).await?["kind"], kind);
+    for (path, kind, reason) in [
+        ("1/cancel", ErrorKind::BasketConfirmed, "is confirmed"),
+        ("2/confirm", ErrorKind::BasketCancelled, "was cancelled"),
+        ("3/confirm", ErrorKind::HoldExpired, "has expired"),
+    ] {
+        expect_error(post(cluster, &format!("/baskets/{path}")), kind, reason).await?;
     }
     assert_eq!(cluster.stock("S1").await?["quantity"], LISTED_QUANTITY - 2);
     Ok(())
@@ -102,13 +110,13 @@ async fn rejections_have_their_fields_in_every_form() -> Result<()> {
     let cluster = &Cluster::start().await?;
     let cheap = json!({"name": "S1", "type": "buy", "quantity": 1, "limit_price": 0.01});
     let basket = json!({"lines": [buy("S1", LISTED_QUANTITY - 1), buy("S1", 2), buy("Nobody", 1), cheap]});
-    for (path, mut body, field) in [
-        ("/orders", buy("S1", LISTED_QUANTITY + 1), "available"),
-        ("/orders", cheap, "price"),
-        ("/baskets", basket, "lines"),
+    for (path, mut body, field, kind, reason) in [
+        ("/orders", buy("S1", LISTED_QUANTITY + 1), "available", ErrorKind::InsufficientQuantity, "1000000 available"),
+        ("/orders", cheap, "price", ErrorKind::PriceLimit, "the current price is 15.99"),
+        ("/baskets", basket, "lines", ErrorKind::BasketRejected, "3 lines failed"),
     ] {
         let request = || keyed(cluster, path, field).json(&body);
-        let value = error(409, request()).await?.get(field).cloned().context(field)?;
+        let value = expect_error(request(), kind, reason).await?.get(field).cloned().context(field)?;
         assert_eq!(exchange(409, request().header("accept", "application/problem+json")).await?.1[field], value);
         assert_eq!(data(get(cluster, &format!("/orders/by-key/{field}"))).await?["rejection"][field], value);
         if field == "lines" {
@@ -123,27 +131,30 @@ async fn rejections_have_their_fields_in_every_form() -> Result<()> {
         }
     }
     let one = json!({"lines": [buy("S1", 1)]});
-    for request in [
-        keyed(cluster, "/baskets", "k").json(&json!({"lines": []})),
-        keyed(cluster, "/baskets", "k").json(&json!({"lines": vec![buy("S1", 1); BASKET_LINES_MAX + 1]})),
-        keyed(cluster, "/baskets", "k").json(&json!({"lines": one["lines"], "hold_seconds": 0})),
-        keyed(cluster, "/baskets", "k").json(&one).header("if-match", "\"1\""),
-        keyed(cluster, "/baskets/1/cancel", "k").header("if-match", "\"1\""),
-        keyed(cluster, "/baskets/x/confirm", "k"),
-        keyed(cluster, "/orders/1/returns", "k").json(&json!({"quantity": 0})),
+    let basket = |body: Value| keyed(cluster, "/baskets", "k").json(&body);
+    for (request, reason) in [
+        (basket(json!({"lines": []})), "lines, got 0"),
+        (basket(json!({"lines": vec![buy("S1", 1); BASKET_LINES_MAX + 1]})), "expected 1 to 2048 lines, got 2049"),
+        (basket(json!({"lines": one["lines"], "hold_seconds": 0})), "hold_seconds: expected 1 to"),
+        (basket(one.clone()).header("if-match", "\"1\""), "only a single trade can have If-Match"),
+        (keyed(cluster, "/baskets/1/cancel", "k").header("if-match", "\"1\""), "only a single trade can have If-Match"),
+        (keyed(cluster, "/baskets/x/confirm", "k"), "invalid basket id 'x'"),
+        (keyed(cluster, "/orders/1/returns", "k").json(&json!({"quantity": 0})), "quantity must be a whole number"),
     ] {
-        assert_eq!(error(400, request).await?["outcome"], "unknown");
+        assert_eq!(expect_error(request, ErrorKind::InvalidRequest, reason).await?["outcome"], "unknown");
     }
 
     // The largest requests fit into the limits of their bodies.
     let long = "x".repeat(64);
     let mut line = json!({"name": long, "type": "sell", "quantity": 1_000_000_000, "limit_price": 999_999_999.99});
     let basket = serde_json::to_string_pretty(&json!({"lines": vec![&line; BASKET_LINES_MAX]}))?;
-    assert_eq!(post(cluster, "/baskets").body(basket).send().await?.status(), 409);
+    let response = post(cluster, "/baskets").body(basket).send().await?;
+    read_error(response, ErrorKind::BasketRejected, &format!("{BASKET_LINES_MAX} lines failed")).await?;
     (line["key"], line["account"]) = (json!("k".repeat(255)), json!(long));
     // With one trade too many, the frontend reads the whole batch, but the cluster need not execute it.
     let batch = json!({"orders": vec![&line; BATCH_TRADES_MAX + 1]});
-    assert_eq!(post(cluster, "/orders/batch").json(&batch).send().await?.status(), 400);
+    let response = post(cluster, "/orders/batch").json(&batch).send().await?;
+    read_error(response, ErrorKind::InvalidRequest, &format!("expected 1 to {BATCH_TRADES_MAX} trades")).await?;
     Ok(())
 }
 
@@ -157,15 +168,17 @@ async fn a_return_has_the_price_and_the_account_of_its_order() -> Result<()> {
     data(admin.json(&json!({"action": "reprice", "name": "S1", "price": 77.0}))).await?;
 
     let part = |key, quantity: u64| keyed(cluster, "/orders/1/returns", key).json(&json!({"quantity": quantity}));
-    error(421, part("part", 2).header("x-cluster-id", "another")).await?;
+    let foreign = part("part", 2).header("x-cluster-id", "another");
+    expect_error(foreign, ErrorKind::WrongCluster, "the order number belongs to another cluster").await?;
     let order = data(part("part", 2).header("x-cluster-id", "test-cluster")).await?;
     let fields = ["type", "price", "returns", "account"].map(|field| &order[field]);
     assert_eq!(json!(fields), json!(["sell", price, 1, basket["account"]]));
     // This is how a retry looks after a restore.
     assert_eq!(data(part("part", 2).header("x-cluster-id", "another")).await?, order);
-    assert_eq!(error(409, part("more", 4)).await?["available"], 3);
+    assert_eq!(expect_error(part("more", 4), ErrorKind::ReturnLimit, "3 of this order").await?["available"], 3);
     assert_eq!(data(post(cluster, "/orders/1/returns")).await?["quantity"], 3);
-    error(404, post(cluster, "/orders/99999999999999999999999/returns")).await?;
+    expect_error(post(cluster, "/orders/99999999999999999999999/returns"), ErrorKind::OrderNotFound, "order not found")
+        .await?;
 
     for (query, name, next) in [("limit=1", "S2", Some("S2")), ("after=S2", "S3", None)] {
         let page = exchange(200, get(cluster, &format!("/accounts/{ACCOUNT}?{query}"))).await?.1;

@@ -1,7 +1,8 @@
 //! However often and whenever a key is sent, it trades once.
 
 use anyhow::{Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::LISTED_QUANTITY};
+use bazaar_harness::{Cluster, Name, cluster::LISTED_QUANTITY, refusal::read_error};
+use bazaar_protocol::ErrorKind;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -104,7 +105,7 @@ async fn a_follower_does_not_deny_a_trade_that_has_happened() -> Result<()> {
     let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.follower().await?)));
     for (key, body) in [(Some("k"), json!({"name": "S1", "type": "buy", "quantity": 1})), (None, batch_of("k"))] {
         let answer = post(&cluster, &url, key, &body).await?;
-        ensure!(answer["error"]["outcome"] == "unknown", "{answer}");
+        ensure!(answer["error"]["kind"] == "not_leader" && answer["error"]["outcome"] == "unknown", "{answer}");
     }
     Ok(())
 }
@@ -123,17 +124,18 @@ async fn a_key_is_honoured_or_refused_however_it_is_spelled_and_null_selects_no_
     let cluster = Cluster::start().await?;
     let line = serde_json::json!({"name": "S0", "type": "buy", "quantity": 1});
     let post = |path: &str| cluster.client().post(format!("{}{path}", cluster.url()));
-    for (header, key, status) in [
-        ("Idempotency-Key", "k", 200),
-        ("X-Idempotency-Key", "k", 200),
-        ("Idempotency-Key", "\"k\"", 200),
-        ("Idempotency-Key", "\"k\";v=1", 400),
-        ("Idempotency-Key", "\"k\", \"k\"", 400),
-        ("Idempotency-Key", "k, k", 400),
-        ("Idempotence-Key", "k", 400),
-        ("Idempotency_Key", "k", 400),
+    let send = |header, key| post("/orders").header(header, key).json(&line).send();
+    for (header, key) in [("Idempotency-Key", "k"), ("X-Idempotency-Key", "k"), ("Idempotency-Key", "\"k\"")] {
+        assert_eq!(send(header, key).await?.status(), 200, "{header}: {key}");
+    }
+    for (header, key, reason) in [
+        ("Idempotency-Key", "\"k\";v=1", "has parameters or is a list"),
+        ("Idempotency-Key", "\"k\", \"k\"", "has parameters or is a list"),
+        ("Idempotency-Key", "k, k", "has parameters or is a list"),
+        ("Idempotence-Key", "k", "unknown header idempotence-key"),
+        ("Idempotency_Key", "k", "unknown header idempotency_key"),
     ] {
-        assert_eq!(post("/orders").header(header, key).json(&line).send().await?.status(), status, "{header}: {key}");
+        read_error(send(header, key).await?, ErrorKind::InvalidRequest, reason).await?;
     }
     let with = |field: &str| format!(r#"{{"name": "S0", "type": "buy", "quantity": 1, {field}: null}}"#);
     for (path, body) in [

@@ -1,8 +1,8 @@
 //! A cluster with the highest number of stocks, or the highest volume.
 
-use std::{fmt::Write as _, fs};
+use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name};
 use bazaar_shop::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use futures::future::try_join_all;
@@ -11,29 +11,43 @@ use serde_json::json;
 /// Simultaneous readers of each listener.
 const READERS: usize = 4;
 
-/// Leadership and leases have deadlines below a second, but a response with all stocks may take longer.
+/// The processor time, in clock ticks, that a process has spent outside the kernel: in its main thread, and in total.
+fn user_ticks(pid: u32) -> Result<[u64; 2]> {
+    let read = |path: String| -> Result<u64> {
+        let stat = fs::read_to_string(path)?;
+        let (_, after_name) = stat.rsplit_once(") ").context("the process has no name")?;
+        Ok(after_name.split(' ').nth(11).context("the field utime is missing")?.parse()?)
+    };
+    Ok([read(format!("/proc/{pid}/task/{pid}/stat"))?, read(format!("/proc/{pid}/stat"))?])
+}
+
+/// Leadership and leases have deadlines below a second, but a response with all stocks may take longer. So the main
+/// thread, which sends the heartbeats and renews the leases, must leave that work to others. A busy machine can cause
+/// an election anyway, so the test looks at which thread has done the work, and not at the term.
 #[tokio::test]
-async fn reading_all_stocks_causes_no_election() -> Result<()> {
-    let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
-    let mut stocks = String::new();
-    for number in 0..STOCKS_MAX {
-        writeln!(stocks, "[[stock]]\nname = \"S{number}\"\nprice = 15.99\nquantity = 1000")?;
-    }
-    fs::write(cluster.folder().join("stocks.toml"), stocks)?;
+async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.write_stocks((0..STOCKS_MAX).map(|number| (format!("S{number}"), 15.99, 1_000)))?;
     cluster.launch_all().await?;
     let leader = cluster.leader().await?;
-    let health = format!("{}/health", cluster.url_of(Name::Replica(leader)));
-    let before = cluster.get(&health).await?.1;
-    let inventory = format!("{}/admin/inventory", cluster.admin_url(leader));
-    let list = format!("{}/stocks", cluster.url_of(Name::Catalog));
-    let stocks_at = async |url: &String| -> Result<usize> {
-        let answer = cluster.client().get(url).send().await?.error_for_status()?;
-        Ok(answer.text().await?.matches("\"name\"").count())
-    };
-    let found = try_join_all([&inventory, &list].into_iter().cycle().take(2 * READERS).map(stocks_at)).await?;
-    ensure!(found == [STOCKS_MAX; 2 * READERS], "expected {STOCKS_MAX} stocks in each answer, got {found:?}");
-    let after = cluster.get(&health).await?.1;
-    ensure!(after["data"]["term"] == before["data"]["term"], "an election took place: {before} became {after}");
+    for (name, url) in [
+        (Name::Replica(leader), format!("{}/admin/inventory", cluster.admin_url(leader))),
+        // This needs no lease, which the catalog could lose on a busy machine.
+        (Name::Catalog, format!("{}/stocks?consistency=stale", cluster.url_of(Name::Catalog))),
+    ] {
+        let count_stocks = async |_| -> Result<usize> {
+            let answer = cluster.client().get(&url).send().await?.error_for_status()?;
+            Ok(answer.text().await?.matches("\"name\"").count())
+        };
+        let pid = cluster.process(name)?.id();
+        let before = user_ticks(pid)?;
+        let found = try_join_all((0..READERS).map(count_stocks)).await?;
+        let after = user_ticks(pid)?;
+        ensure!(found == [STOCKS_MAX; READERS], "expected {STOCKS_MAX} stocks in each answer of {name}, got {found:?}");
+        let [main, total] = [after[0] - before[0], after[1] - before[1]];
+        println!("{name}: the main thread has used {main} of {total} ticks");
+        ensure!(2 * main < total, "the main thread of {name} has done most of the work: {main} of {total} ticks");
+    }
     Ok(())
 }
 

@@ -3,11 +3,12 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::wait_success, tokens::tokens_file, wait_until};
+use bazaar_harness::{Cluster, Name, cluster::wait_success, refusal::expect_error, tokens::tokens_file, wait_until};
+use bazaar_protocol::ErrorKind;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::baskets::{buy, column, data, error, get, keyed, post};
+use super::baskets::{buy, column, data, get, keyed, post};
 
 /// Sells 10 lamps at 20.00. The client's token has the scope `manage`, and no catalog runs.
 async fn shop() -> Result<Cluster> {
@@ -49,8 +50,9 @@ async fn a_count_includes_held_units_and_the_first_to_confirm_gets_what_exists()
     assert_eq!(lamps(cluster).await?, json!([0, 5, 8]));
 
     data(post(cluster, "/baskets/2/confirm")).await?;
-    let late = error(409, post(cluster, "/baskets/1/confirm")).await?;
-    assert_eq!((&late["kind"], &late["lines"][0]["available"]), (&json!("basket_rejected"), &json!(1)));
+    let late =
+        expect_error(post(cluster, "/baskets/1/confirm"), ErrorKind::BasketRejected, "insufficient quantity").await?;
+    assert_eq!(late["lines"][0]["available"], 1);
     bazaar(cluster, "basket change 1 buy lamp 1").await?;
     bazaar(cluster, "basket confirm 1").await?;
     assert_eq!(lamps(cluster).await?, json!([0, 0, 0]));
@@ -71,7 +73,7 @@ async fn a_count_keeps_what_was_sold_since_its_reading_and_applies_once() -> Res
     let count = json!({"action": "set", "name": "lamp", "on_hand": 15, "since": {"version": 1, "on_hand": 10}});
     cluster.trade("meanwhile", "lamp", "buy", 2).await?;
     data(post(cluster, "/admin/stocks").json(&count)).await?;
-    assert_eq!(error(412, post(cluster, "/admin/stocks").json(&count)).await?["kind"], "stock_changed");
+    expect_error(post(cluster, "/admin/stocks").json(&count), ErrorKind::StockChanged, "its version is 3").await?;
     assert_eq!(lamps(cluster).await?, json!([13, 13, 0]));
     Ok(())
 }
@@ -88,12 +90,13 @@ async fn no_expiry_or_refund_reopens_a_sale_and_refunds_always_work() -> Result<
     bazaar(cluster, "return 1 1").await?;
     bazaar(cluster, "return 1 1 --no-restock").await?;
     assert_eq!(lamps(cluster).await?, json!([8, 8, 0]));
-    assert_eq!(error(409, post(cluster, "/orders").json(&buy("lamp", 1))).await?["kind"], "stock_closed");
+    expect_error(post(cluster, "/orders").json(&buy("lamp", 1)), ErrorKind::StockClosed, "is closed").await?;
     assert_eq!(data(get(cluster, "/orders/1")).await?["returned"], 2);
 
     bazaar(cluster, "stocks remove mug").await?;
     let lines = [json!({"index": 1, "quantity": 1}), json!({"index": 0, "quantity": 2})];
-    let too_many = error(409, post(cluster, "/baskets/1/returns").json(&json!({"lines": lines}))).await?;
+    let too_many = post(cluster, "/baskets/1/returns").json(&json!({"lines": lines}));
+    let too_many = expect_error(too_many, ErrorKind::BasketRejected, "return limit exceeded: 1 of").await?;
     assert_eq!(column(&too_many["lines"], "index"), json!([0]));
     for _ in 0..2 {
         let rest = data(keyed(cluster, "/baskets/1/returns", "refund")).await?;
@@ -111,7 +114,8 @@ async fn a_changed_hold_keeps_its_units_and_their_price() -> Result<()> {
     bazaar(cluster, "buy lamp 5").await?;
     bazaar(cluster, "stocks reprice lamp 30").await?;
     let change = |body: Value| post(cluster, "/baskets/1/change").json(&body);
-    let too_many = error(409, change(json!({"lines": [buy("lamp", 6)], "hold_seconds": 600}))).await?;
+    let too_many = change(json!({"lines": [buy("lamp", 6)], "hold_seconds": 600}));
+    let too_many = expect_error(too_many, ErrorKind::BasketRejected, "insufficient quantity").await?;
     assert_eq!(too_many["lines"][0]["available"], 5);
     assert_eq!(data(get(cluster, "/baskets/1")).await?, held);
 
@@ -124,8 +128,12 @@ async fn a_changed_hold_keeps_its_units_and_their_price() -> Result<()> {
     for lines in [[&gift, &buy("lamp", 2)], [&buy("lamp", 2), &gift], [&gift, &buy("lamp", 2)]] {
         assert_eq!(data(change(json!({"lines": lines}))).await?["total"], 40.0);
     }
-    for nothing in [json!({}), json!({"lines": []}), json!({"hold_seconds": null})] {
-        error(400, change(nothing)).await?;
+    for (nothing, reason) in [
+        (json!({}), "send lines, hold_seconds or both"),
+        (json!({"lines": []}), "lines, got 0"),
+        (json!({"hold_seconds": null}), "null is not allowed"),
+    ] {
+        expect_error(change(nothing), ErrorKind::InvalidRequest, reason).await?;
     }
     Ok(())
 }
@@ -144,7 +152,8 @@ async fn only_managers_set_prices_and_a_bound_token_sees_only_its_own_events() -
         ("/baskets", json!({"lines": [line]})),
         ("/baskets/1/change", json!({"lines": [line]})),
     ] {
-        error(403, post(cluster, path).bearer_auth("alice").json(&body)).await?;
+        let request = post(cluster, path).bearer_auth("alice").json(&body);
+        expect_error(request, ErrorKind::Forbidden, "price needs a token with the scope 'manage'").await?;
     }
     let cheap = ["buy", "S1", "1", "--price", "0.01", "--account", "bob", "--token", "keeper"];
     let output = wait_success(cluster.start_bazaar("buy.log", &cheap)?).await?;

@@ -2,32 +2,33 @@
 
 use std::{fs, path::Path, process::Command};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS, wait_success},
     command::run,
-    faults::{network::Direction, shaper::LinkFault},
     process::binary,
     project,
+    refusal::{check_reason, read_error},
     tokens::tokens_file,
     wait_until,
 };
+use bazaar_protocol::ErrorKind;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::api::stream::Followed;
 
-/// Runs a client command that must fail; returns its one error message.
-fn refusal(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+/// Runs a client command that must fail with this exit code; returns its one error message.
+fn refusal(cluster: &Cluster, code: i32, arguments: &[&str]) -> Result<String> {
     let output = Command::new(binary("bazaar")).arg("--config").arg(cluster.config()).args(arguments).output()?;
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.code().is_some_and(|code| code != 0), "{arguments:?} exited with {}: {error}", output.status);
-    ensure!(
-        error.starts_with("error: ") && error.trim_end().lines().count() == 1,
-        "expected one error message, got: {error}"
-    );
-    Ok(error)
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(code), "{arguments:?} exited with {}: {text}", output.status);
+    // A command that takes long first prints what it waits for.
+    match text.lines().filter(|line| !line.starts_with("waiting for ")).collect::<Vec<_>>()[..] {
+        [error] if error.starts_with("error: ") => Ok(error.to_owned()),
+        _ => bail!("expected one error message, got: {text}"),
+    }
 }
 
 fn text(path: &Path) -> Result<&str> {
@@ -74,7 +75,10 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     cluster.wait_all_ready().await?;
     trade(&cluster, "sell", &["new-1", "new-2", "new-3"]).await?;
 
-    ensure!(open.until("new-3").await.is_err(), "a stream of the old cluster has continued");
+    let ended = open.until("new-3").await.err().context("a stream of the old cluster has continued")?;
+    // The frontend starts over, so it can cut the connection. A stream that only stays silent would not be reopened.
+    let ended = format!("{ended:#}");
+    ensure!(ended.contains("the stream ended") || ended.contains("reading a body from connection"), "{ended}");
     // The new cluster has an order with this number too.
     let again = client.get(format!("{orders}/stream")).header("Last-Event-ID", "5@test-cluster");
     let keys = Followed::of(again).await?.until("new-3").await?;
@@ -93,14 +97,17 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     ensure!(known.send().await?.status() == 200, "an ETag from before the restore is still accepted");
     let at_leader = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
     let new_etag = client.get(&lookup).send().await?.headers()["etag"].clone();
-    for (url, tag, status) in [(&orders, &etag, 412), (&at_leader, &etag, 421), (&orders, &new_etag, 200)] {
-        let buy = client.post(url).header("If-Match", tag).header("Idempotency-Key", format!("expects-{status}"));
-        let answer = buy.body(r#"{"name":"S1","type":"buy","quantity":1}"#).send().await?;
-        ensure!(answer.status() == status, "{url} with {tag:?}: {}", answer.text().await?);
-    }
+    let buy = |url: &str, tag, key| {
+        let request = client.post(url).header("If-Match", tag).header("Idempotency-Key", key);
+        request.body(r#"{"name":"S1","type":"buy","quantity":1}"#).send()
+    };
+    read_error(buy(&orders, &etag, "old").await?, ErrorKind::StockChanged, "the cluster was restored").await?;
+    read_error(buy(&at_leader, &etag, "direct").await?, ErrorKind::WrongCluster, "does not name cluster restored-")
+        .await?;
+    buy(&orders, &new_etag, "new").await?.error_for_status()?;
 
     for arguments in [&["order", "5@test-cluster"][..], &["orders", "--after", "5@test-cluster"]] {
-        let error = refusal(&cluster, &[arguments, &["--url", &cluster.url()]].concat())?;
+        let error = refusal(&cluster, 5, &[arguments, &["--url", &cluster.url()]].concat())?;
         ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
     }
     let resumed =
@@ -133,15 +140,15 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
     cluster.run_bazaar("backup", &["backup", backup]).await?;
     let whole = fs::read(&file)?;
 
-    let error = refusal(&cluster, &["backup", backup])?;
+    let error = refusal(&cluster, 1, &["backup", backup])?;
     ensure!(error.contains("already exists") && fs::read(&file)? == whole, "{error}");
     let elsewhere = cluster.folder().join("elsewhere");
-    let error = refusal(&cluster, &["backup", text(&elsewhere)?, "--replica", "9"])?;
+    let error = refusal(&cluster, 2, &["backup", text(&elsewhere)?, "--replica", "9"])?;
     ensure!(error.contains("unknown replica 9"), "{error}");
 
     cluster.kill(Name::Replica(1));
-    let error = refusal(&cluster, &["backup", text(&elsewhere)?, "--replica", "1"])?;
-    ensure!(error.contains("cannot get a backup from replica 1: "), "{error}");
+    let error = refusal(&cluster, 3, &["backup", text(&elsewhere)?, "--replica", "1"])?;
+    check_reason(&error, "cannot get a backup from replica 1: refused")?;
     ensure!(!elsewhere.exists() && !elsewhere.with_extension("partial").exists(), "a failed backup left a file");
 
     let data = cluster.folder().join("restored");
@@ -152,39 +159,49 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
         for arguments in
             [&["backup", "inspect", text(&elsewhere)?][..], &["restore", text(&elsewhere)?, "--data", text(&data)?]]
         {
-            let error = refusal(&cluster, arguments)?;
+            let error = refusal(&cluster, 1, arguments)?;
             ensure!(error.contains(word) && error.contains("elsewhere"), "{error}");
         }
         ensure!(!data.exists() && !data.with_extension("partial").exists(), "a failed restore left a folder");
     }
 
-    let error = refusal(&cluster, &["restore", backup, "--data", text(cluster.folder())?])?;
+    let error = refusal(&cluster, 1, &["restore", backup, "--data", text(cluster.folder())?])?;
     ensure!(error.contains("is not empty"), "{error}");
     Ok(())
 }
 
-/// Checks that a replica refuses a backup, if it is asked directly and with `--replica`.
-async fn refuses_backup(cluster: &Cluster, id: u64) -> Result<()> {
-    let status = cluster.client().get(format!("{}/admin/backup", cluster.admin_url(id))).send().await?.status();
-    ensure!(matches!(status.as_u16(), 429 | 503), "replica {id} answered {status}");
-    refusal(cluster, &["backup", "-", "--replica", &id.to_string()]).map(drop)
+/// Checks that a replica refuses a backup for this reason, if it is asked directly and with `--replica`.
+async fn refuses_backup(cluster: &Cluster, id: u64, kind: ErrorKind, reason: &str) -> Result<()> {
+    cluster.wait_backup_refused(id, kind, reason).await?;
+    let refused = wait_until(format!("the command says '{reason}'"), || async {
+        match refusal(cluster, 3, &["backup", "-", "--replica", &id.to_string()]) {
+            Ok(error) if !error.contains(reason) => None,
+            result => Some(result),
+        }
+    });
+    refused.await?.map(drop)
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() -> Result<()> {
-    let mut cluster = Cluster::start_on_network(1, "").await?;
+    let mut cluster = Cluster::prepare("")?;
+    cluster.create_network()?;
+    cluster.launch_all().await?;
     let stale = cluster.follower().await?;
-    cluster.stop(Name::Replica(stale)).await?;
-    let buy = |number| json!({ "key": format!("key-{number}"), "name": "S1", "type": "buy", "quantity": 1 });
+    // The follower drops the packets with the entry of the batch below, and no others. That entry consists mostly of
+    // keys, so each of its packets has "xxxx" at byte 100 or 200. A small MTU would not do: pings and handshakes are
+    // padded, so the follower would soon lose its leader, and refuse for that reason.
+    let rules = [100, 200].map(|byte| format!("meta l4proto tcp @th,{},32 0x78787878 drop\n", 8 * byte)).concat();
+    let chain = format!("chain entries {{ type filter hook input priority 0;\n{rules}}}");
+    cluster.network()?.filter(Cluster::host(Name::Replica(stale)), &chain)?;
+    let buy = |number| json!({ "key": format!("{number:x<255}"), "name": "S1", "type": "buy", "quantity": 1 });
     let batch = json!({ "orders": (0..500).map(buy).collect::<Vec<_>>() });
     cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await?.error_for_status()?;
-    cluster.network()?.disturb_all(Name::Replica(stale), Direction::In, LinkFault::SmallMtu { bytes: 1_000 })?;
-    cluster.launch(Name::Replica(stale), false)?;
-    cluster.wait_role(stale, "follower").await?;
-    refuses_backup(&cluster, stale).await?;
+    // The follower gives this reason only after it has learned the commit index, and has waited for it in vain.
+    refuses_backup(&cluster, stale, ErrorKind::Overloaded, "this replica is behind").await?;
     let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
-    ensure!(taken["orders"] == 500, "{taken}");
+    ensure!(taken["orders"] == 500 && taken["replica"] != stale, "{taken}");
     Ok(())
 }
 
@@ -195,14 +212,16 @@ async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Resu
     let deposed = cluster.leader().await?;
     cluster.network()?.isolate(Name::Replica(deposed))?;
     trade(&cluster, "buy", &["under-the-new-leader"]).await?;
-    refuses_backup(&cluster, deposed).await?;
+    refuses_backup(&cluster, deposed, ErrorKind::NoQuorum, "has not heard from a quorum").await?;
     let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 1, "{taken}");
 
-    let killed = deposed % 3 + 1;
-    let alone = (deposed + 1) % 3 + 1;
-    cluster.kill(Name::Replica(killed));
-    refuses_backup(&cluster, alone).await
+    // The deposed leader may still call itself the leader, so only the others are asked.
+    let others = REPLICAS.into_iter().filter(|id| *id != deposed).collect::<Vec<_>>();
+    let leader = cluster.health(others[0]).await?.leader.context("the others have no leader")?;
+    let alone = others.into_iter().find(|id| *id != leader).context("there is no follower")?;
+    cluster.kill(Name::Replica(leader));
+    refuses_backup(&cluster, alone, ErrorKind::NoLeader, "no leader can be elected without a quorum").await
 }
 
 #[tokio::test]
@@ -247,7 +266,8 @@ async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Re
         ensure!(done.status.success() && kept()? == count.min(7), "{done:?}");
     }
     cluster.kill(Name::Replica(follower));
-    ensure!(!start()?.status.success() && kept()? == 7, "a failed backup changed the directory");
+    check_reason(&start()?.err, &format!("error: cannot get a backup from replica {follower}: refused"))?;
+    ensure!(kept()? == 7, "a failed backup changed the directory");
     Ok(())
 }
 

@@ -60,7 +60,7 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
             ),
             (first, 0, "key first (used before"),
             ("order --key first", 0, "basket 1: confirmed"),
-            ("basket new buy S1 1 --key first", 5, "key"),
+            ("basket new buy S1 1 --key first", 5, "already used this idempotency key"),
             (
                 "basket new buy S1 1 buy Nope 1 buy 'A/B +&' 8",
                 5,
@@ -76,10 +76,10 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
             ("account bob", 0, "S2 0 4"),
             ("basket confirm 2", 0, "3 S2 buy 4 15.99 basket 2: confirmed"),
             ("basket cancel 3", 0, "basket 3: cancelled"),
-            ("basket confirm 3", 5, "cancelled"),
-            ("basket show 9", 5, "not found"),
+            ("basket confirm 3", 5, "the basket was cancelled"),
+            ("basket show 9", 5, "basket not found"),
             ("stocks reprice 'A/B +&' 7", 0, ""),
-            ("return 1@elsewhere", 5, "cluster"),
+            ("return 1@elsewhere", 5, "belongs to another cluster"),
             ("return 1 1", 0, "order 4: returned 1 A/B +& of order 1 at 2.00"),
             ("return 1 3 --output json", 5, "\"available\":2"),
             ("account 'a/?#%&'", 0, "A/B +& 2 0 S1 -1 0"),
@@ -119,9 +119,9 @@ async fn orders_that_a_token_cannot_see_are_not_reported_as_lost() -> Result<()>
             ("basket new buy S1 1 buy S2 1 --account bob --token till", 0, ""),
             ("buy S3 1 --token eve", 0, "account eve"),
             ("buy S4 1 --token till", 0, ""),
-            ("return 1 --token shop --key k", 5, "not permitted"),
+            ("return 1 --token shop --key k", 5, "only the token that made this"),
             // No leader has looked this key up.
-            ("return 1 --token guest --key k", 4, "not permitted"),
+            ("return 1 --token guest --key k", 4, "lacks the scope 'trade'"),
             ("orders --follow --after 0 --limit 1 --token eve", 0, "3 buy 1 S3"),
             ("orders --follow --after 0 --limit 1", 0, "4 buy 1 S4"),
             ("check --token eve", 5, "not permitted to read the orders of all accounts"),
@@ -230,7 +230,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
         &[
             ("stocks set S1 --sellers owners --max-per-account 4", 0, ""),
             (bought, 0, "basket 1"),
-            (rejected, 5, "line 2"),
+            (rejected, 5, "line 2 (buy S1 9): limit per account exceeded"),
             ("return 1 1", 0, ""),
             ("basket new buy S1 2 --account ann --hold-seconds 6000", 0, "basket 2"),
             ("stocks reprice S1 20", 0, ""),
@@ -266,7 +266,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
             cluster,
             &[
                 (bought, 0, "used before"),
-                (rejected, 5, "line 2"),
+                (rejected, 5, "line 2 (buy S1 9): limit per account exceeded"),
                 ("buy S1 1 --account ann --output json", 5, "account_limit"),
                 ("sell S1 1 --account bob --output json", 5, "insufficient_position"),
                 ("basket confirm 2", 0, "4 S1 buy 2 15.99"),
@@ -278,7 +278,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
     };
     let (restored, _) = Cluster::start_restored(&old.folder().join("orders.backup")).await?;
     let restored_id = verify(&restored)?;
-    script(&restored, &[("basket confirm 4", 5, "not found")])?;
+    script(&restored, &[("basket confirm 4", 5, "basket not found")])?;
     drop(restored);
 
     script(&old, &[("recover replica-1 replica-2 --data recovered", 0, "nothing is missing")])?;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::command::run;
+use bazaar_harness::{command::run, refusal::check_reason};
 
 use super::local_cluster::Local;
 
@@ -118,9 +118,10 @@ fn two_leaders_return_one_by_one_and_an_unclear_target_changes_nothing() -> Resu
         ensure!(error.contains("bazaar cluster restart 1"), "{error}");
     }
     for verb in ["kill", "stop", "pause", "resume", "restart"] {
-        for unknown in ["9", "frontend-2"] {
+        for (unknown, reason) in [("9", "unknown replica 9"), ("frontend-2", "unknown frontend-2")] {
             let done = run(cluster.command(&[verb, unknown]))?;
             ensure!(done.status.code() == Some(2), "{verb} {unknown}: {done:?}");
+            check_reason(&done.err, reason)?;
         }
     }
     ensure!(cluster.pids()? == pids, "the processes have changed");

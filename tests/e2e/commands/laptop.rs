@@ -9,6 +9,7 @@ use bazaar_harness::{
     command::{Finished, run},
     ports::Ports,
     process::binary,
+    refusal::check_reason,
     wait_until,
 };
 use bazaar_protocol::config::ClusterConfig;
@@ -30,6 +31,13 @@ fn paste(message: &str) -> Result<String> {
     shell(advice.with_context(|| format!("no advice in: {message}"))?)
 }
 
+/// Runs a command of `bazaar cluster` that must fail for this reason, and then the command that it advises.
+fn fail_and_paste(cluster: &Local, arguments: &[&str], reason: &str) -> Result<()> {
+    let error = cluster.fails(arguments)?;
+    check_reason(&error, reason)?;
+    paste(&error).map(drop)
+}
+
 fn bazaar(cluster: &Local, words: &str) -> Result<Finished> {
     let mut command = Command::new(binary("bazaar"));
     command.args(words.split(' ')).arg("--config").arg(cluster.prepared.config());
@@ -48,7 +56,7 @@ fn processes_that_outlive_their_data_can_be_stopped() -> Result<()> {
     let cluster = Local::start()?;
     buy(&cluster)?;
     fs::rename(cluster.data(), cluster.data().with_file_name("trash"))?;
-    paste(&cluster.fails(&["start"])?)?;
+    fail_and_paste(&cluster, &["start"], "its processes still run")?;
     ensure!(cluster.pids()?.is_empty(), "processes are left");
     // What a replica leaves behind if it notices the deletion before that is complete.
     fs::create_dir_all(cluster.data().join("replica-2"))?;
@@ -102,7 +110,7 @@ fn the_ports_of_the_replicas_can_change() -> Result<()> {
     }
     fs::write(cluster.prepared.config(), text)?;
     // The others still run with the old ports.
-    paste(&cluster.fails(&["start"])?)?;
+    fail_and_paste(&cluster, &["start"], "has moved to")?;
     cluster.wait_healthy()?;
     // Only replica 1 has this order when replica 3 returns, so it must become the leader.
     cluster.succeeds(&["stop", "3"])?;
@@ -138,9 +146,11 @@ fn commands_and_their_advice_leave_another_cluster_alone() -> Result<()> {
         bazaar cluster kill 1 --config '{config}'
         advice=$(! bazaar cluster resume 1 --data '{data}' 2>&1)
         eval "${{advice##* with: }}"
-        if bazaar stocks add Stray --price 1 --quantity 1 --url {url}; then exit 1; fi
+        error=$(! bazaar stocks add Stray --price 1 --quantity 1 --url {url} 2>&1)
+        grep 'is not known to belong to it' <<<"$error"
         cp '{config}' config/other.toml
-        if bazaar cluster stop --config config/other.toml; then exit 1; fi
+        error=$(! bazaar cluster stop --config config/other.toml 2>&1)
+        grep 'was started with' <<<"$error"
         cat data/run/*.pid | diff pids -; for pid in $(cat pids); do kill -0 $pid; done
         cd scripts; bazaar buy GameStart 1; bazaar cluster stop | grep -x stopped"#,
         config = other.prepared.config().display(),
@@ -154,7 +164,7 @@ fn commands_and_their_advice_leave_another_cluster_alone() -> Result<()> {
 fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     let cluster = Local::start()?;
     buy(&cluster)?;
-    paste(&cluster.fails(&["start", "--secure"])?)?;
+    fail_and_paste(&cluster, &["start", "--secure"], "already runs without --secure")?;
     let printed = cluster.succeeds(&["start", "--secure"])?;
     let commands =
         printed.lines().skip_while(|line| !line.starts_with("  . ")).take_while(|line| line.starts_with(' '));
@@ -172,7 +182,7 @@ fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     ensure!(restored.contains("--secure"), "the advice would turn off authentication: {restored}");
     let refused =
         shell(&format!("{commands}\n{own} buy Mug 1\nunset BAZAAR_TOKEN\n! {own} buy Mug 1 --output json 2>&1"))?;
-    ensure!(refused.contains("unauthenticated"), "{refused}");
+    ensure!(refused.contains("unauthenticated") && refused.contains("missing token"), "{refused}");
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use bazaar_harness::{
     Cluster, Name,
     command::{Finished, run},
     process::binary,
+    refusal::check_reason,
     wait_until,
 };
 use serde_json::Value;
@@ -33,11 +34,11 @@ fn succeeds(cluster: &Local, line: &str) -> Result<String> {
     Ok(done.out)
 }
 
-/// Runs a command that must be rejected.
-fn is_rejected(cluster: &Local, line: &str) -> Result<()> {
+/// Runs a command that must fail with this exit code and this reason.
+fn fails(cluster: &Local, line: &str, code: i32, reason: &str) -> Result<()> {
     let done = bazaar(cluster, line)?;
-    ensure!(done.status.code() == Some(5), "{line}: {done:?}");
-    Ok(())
+    ensure!(done.status.code() == Some(code), "{line}: {done:?}");
+    check_reason(&done.err, reason)
 }
 
 #[tokio::test]
@@ -60,7 +61,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the answer differs");
     let repeated = succeeds(&cluster, remove)?;
     ensure!(repeated.contains("this key was used before; nothing changed now"), "{repeated}");
-    is_rejected(&cluster, "stocks remove NewCo")?;
+    fails(&cluster, "stocks remove NewCo", 5, "stock not found")?;
 
     ensure!(run(cluster.command(&["stop"]))?.status.success(), "cannot stop the cluster");
     let mut stocks = File::options().append(true).open(file("stocks.toml"))?;
@@ -76,7 +77,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     ensure!(!started.out.contains("stocks add NewCo"), "a removed stock is suggested: {started:?}");
 
     for line in ["query NewCo", "trade buy NewCo 1", "stocks reprice NewCo 1"] {
-        is_rejected(&cluster, line)?;
+        fails(&cluster, line, 5, "stock not found")?;
     }
     ensure!(!succeeds(&cluster, "stocks")?.contains("NewCo"), "a removed stock is listed");
     succeeds(&cluster, "check")?;
@@ -96,7 +97,11 @@ async fn a_trade_with_the_key_of_an_initial_listing_does_not_prevent_it() -> Res
         cluster.launch(name, true)?;
     }
     wait_until("the key has an outcome", || async {
-        cluster.trade("initial-listing:S1", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 404)
+        cluster
+            .trade("initial-listing:S1", "S1", "buy", 1)
+            .await
+            .ok()
+            .filter(|(_, body)| body["error"]["kind"] == "stock_not_found")
     })
     .await?;
     cluster.restart(Name::Catalog).await?;
@@ -113,8 +118,12 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
     };
     succeeds(&cluster, "stocks add T --price 5 --quantity 9 --sellers owners --max-per-account 2 --max-quantity 9")?;
     succeeds(&cluster, "stocks lower T 2 --if-version 1")?;
-    for line in ["lower T 8", "set T --quantity 1 --if-version 1", "set T --quantity 1 --if-version 2@other"] {
-        is_rejected(&cluster, &format!("stocks {line}"))?;
+    for (line, reason) in [
+        ("lower T 8", "insufficient quantity: 7 available"),
+        ("set T --quantity 1 --if-version 1", "its version is 2"),
+        ("set T --quantity 1 --if-version 2@other", "cluster was restored or replaced"),
+    ] {
+        fails(&cluster, &format!("stocks {line}"), 5, reason)?;
     }
     succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2 --key count")?;
     // After a restore, a retry names another cluster than the current one.
@@ -122,9 +131,13 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
     ensure!(retry.contains("this key was used before"), "{retry}");
 
     let file = cluster.prepared.folder().join("new.csv");
-    for wrong in ["T,,,19", "Unknown,1,,", "..,1,1,"] {
+    for (wrong, reason) in [
+        ("T,,,19", "T: quantity limit exceeded"),
+        ("Unknown,1,,", "Unknown: a new stock needs a price and a quantity"),
+        ("..,1,1,", "must contain a letter or a digit"),
+    ] {
         fs::write(&file, format!("name,price,quantity,max_quantity\nTee,1,1,\n{wrong}"))?;
-        ensure!(bazaar(&cluster, "stocks import new.csv --update")?.status.code() == Some(2), "{wrong}");
+        fails(&cluster, "stocks import new.csv --update", 2, reason)?;
     }
     fs::write(&file, "name,price,quantity,sellers\nT,,4,nobody\nTee,1,1,\n")?;
     let plan = succeeds(&cluster, "stocks import new.csv --update --dry-run")?;

@@ -161,7 +161,7 @@ async fn an_interrupted_failover_resumes_the_paused_leader() -> Result<()> {
     wait_until("the leader is paused", || async { has_paused_process().then_some(()) }).await?;
     interrupt(&failover)?;
     let Finished { status, err, .. } = failover.finish()?;
-    ensure!(status.code() == Some(130), "{status}: {err}");
+    ensure!(status.code() == Some(130) && err.contains("interrupted"), "{status}: {err}");
     ensure!(!has_paused_process(), "the leader is still paused");
     Ok(())
 }

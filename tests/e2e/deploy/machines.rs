@@ -31,7 +31,7 @@ ssh 10.0.0.9 "touch bazaar_1_all.deb; $1"
 
 const HELPERS: &str = r#"
 says() { local text; text=$("${@:2}" 2>&1 || true); grep -q "$1" <<<"$text"; }
-fails() { if "$@"; then return 1; fi; }
+exits() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ]; }
 stranger_reaches() { ssh 10.0.0.4 "timeout $3 bash -c ': </dev/tcp/$1/$2'"; }
 set -x
 "#;
@@ -39,7 +39,8 @@ set -x
 /// Checks the firewall at the address `$first`, and what each machine may do.
 const ACCESS: &str = r#"
 stranger_reaches $first 8080 10
-for port in 8087 16006 16016 16026; do fails stranger_reaches $first $port 0.2; done
+# The firewall drops the packets, so the attempt times out. A port on which nothing listens would refuse it.
+for port in 8087 16006 16016 16026; do exits 124 stranger_reaches $first $port 0.2; done
 for command in status 'config check' 'members list' log 'backup all.backup' 'stocks restock GameStart 1' check; do
   bazaar $command
 done
@@ -48,18 +49,23 @@ says 'Permission denied' ssh 10.0.0.2 setpriv --reuid=1000 --regid=1000 --clear-
 "#;
 
 const NOT_PERMITTED: &str = r#"
-denied() { local text code=0; text=$(bazaar "$@" 2>&1) || code=$?; [[ $code = 5 && $text = *'not permitted'* ]]; }
+denied() {
+  local text code=0
+  text=$(bazaar "${@:2}" 2>&1) || code=$?
+  [[ $code = 5 && $text = *'not permitted'* && $text = *"$1"* ]]
+}
 bazaar setup a b c --dir other
 cp -r bundles/operator keyless; rm keyless/certs/operator.key
 foreign=other/operator/certs/operator catalog=bundles/host-1/certs/catalog
 for command in init check log 'log --follow' 'members list' 'members replace 2' 'backup b' 'stocks remove X' 'tour --yes'; do
-  denied $command --config keyless/cluster.toml
-  for own in $foreign $catalog; do denied $command --certificate $own.pem --certificate-key $own.key; done
+  denied 'without a certificate' $command --config keyless/cluster.toml
+  denied 'with this certificate' $command --certificate $foreign.pem --certificate-key $foreign.key
+  denied 'the certificate of catalog does not permit' $command --certificate $catalog.pem --certificate-key $catalog.key
 done
 monitor=bundles/monitor/certs/monitor
 says 'only GET /metrics' bazaar backup b --certificate $monitor.pem --certificate-key $monitor.key
 for command in check stocks 'buy GameStart 1' 'orders --follow' 'members remove 2' 'stocks remove X' workload; do
-  denied $command --token wrong
+  denied 'the token is invalid' $command --token wrong
 done
 says unencrypted bazaar stocks --url http://10.0.0.1:8080
 says 'on this machine' bazaar cluster start
@@ -117,10 +123,10 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         cat $MACHINES/*/*.pid >pids; cp bundles/host-2/certs/replica-2.pem old.pem
         {update}
         cat $MACHINES/*/*.pid | cmp pids
-        fails cmp old.pem $MACHINES/2/etc/bazaar/certs/replica-2.pem
+        exits 1 cmp old.pem $MACHINES/2/etc/bazaar/certs/replica-2.pem
         until bazaar check --token $(head -1 token); do sleep 0.2; done
-        until says 'lacks the scope' bazaar workload --token $(head -1 token); do sleep 0.2; done
-        denied workload --token $(head -1 token)
+        # Each frontend reloads the tokens in its own time, and the command can use any of them.
+        until denied "lacks the scope 'trade'" workload --token $(head -1 token); do sleep 0.2; done
 
         bazaar workload --requests 10 --clients 1 --all-stocks --records acknowledged
         cp -r bundles/operator stale
@@ -129,7 +135,7 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         cat $MACHINES/*/*.pid | cmp pids
         curl --fail --cacert bundles/monitor/certs/authority.pem --cert $monitor.pem --key $monitor.key \
           --remote-name https://10.0.0.2:{{8082,16026}}/metrics --remote-name https://10.0.0.1:8087/metrics
-        fails bazaar members list --config stale/cluster.toml
+        says 'invalid peer certificate' bazaar members list --config stale/cluster.toml
         leader=$(bazaar members list | awk '$3 == "leader" {{ print $1 }}')
         ssh 10.0.0.$leader systemctl kill bazaar-order-raft@$leader
         bazaar buy GameStart 1
@@ -161,7 +167,7 @@ fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() 
         echo fd00::1 host1 | tee -a $MACHINES/[23]/etc/hosts
         echo fd00::3 host3 | tee -a $MACHINES/[12]/etc/hosts
         {install}{shell}{ACCESS}
-        fails grep -e loopback -e 'private key' $MACHINES/*/*.log
+        exits 1 grep -e loopback -e 'private key' $MACHINES/*/*.log
         ssh 10.0.0.3 'rm /etc/bazaar/listen.environment; systemctl restart bazaar-order-raft@3'
         until grep 'host3 resolves to the loopback address 127.0.1.1' $MACHINES/3/*.log; do sleep 0.1; done"
     ))
@@ -183,7 +189,7 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         "{replace}
         bazaar buy GameStart 1
         {restore}
-        until says 'not found' bazaar order 2; do sleep 0.2; done
+        until says 'order not found' bazaar order 2; do sleep 0.2; done
         until says Healthy bazaar status; do sleep 0.2; done
         bazaar order 1"
     );
@@ -205,6 +211,6 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         {procedures}
         {afresh}
         bazaar ready --wait-s 60
-        says 'not found' bazaar order 1"#
+        says 'order not found' bazaar order 1"#
     ))
 }

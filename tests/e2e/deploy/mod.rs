@@ -13,8 +13,10 @@ use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 use anyhow::{Context as _, Result, ensure};
 use bazaar_harness::{
     faults::network::{Host, Network},
+    refusal::check_error,
     wait_until,
 };
+use bazaar_protocol::ErrorKind;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -222,8 +224,7 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
 
     // With its vote, the other follower would become the leader without the current one.
     project.kill(&leader).await?;
-    let (status, body) = project.buy("refused").await?;
-    ensure!(status == StatusCode::SERVICE_UNAVAILABLE, "{status} {body}");
+    check_error(&project.buy("refused").await?, ErrorKind::NoQuorum, "of 3 replicas")?;
     ensure!(project.health(wiped).await?["role"] == "joining");
     ensure!(project.health(other).await?["role"] != "leader");
 

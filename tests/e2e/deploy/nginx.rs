@@ -3,7 +3,10 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, wait_until};
+use bazaar_harness::{
+    Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, refusal::read_error, wait_until,
+};
+use bazaar_protocol::ErrorKind;
 use bazaar_server::security::tls::Connector;
 use serde_json::{Value, json};
 
@@ -66,7 +69,7 @@ async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_
     ensure!(quantity().await? == LISTED_QUANTITY);
     cluster.run_bazaar("add", &["stocks", "add", "/A//B+C/..", "--price", "1", "--quantity", "1"]).await?;
     ensure!(get("/stocks/%2FA%2F%2FB%2BC%2F..").await?.0 == 200, "nginx has changed the name");
-    ensure!(get("/orders/by-key/first").await?.0 == 404);
+    ensure!(get("/orders/by-key/first").await?.1["error"]["kind"] == "key_not_found");
     let mut stream = Followed::of(client.get(format!("{url}/orders/stream"))).await?;
     let trade = client.post(format!("{url}/orders")).header("Idempotency-Key", "first");
     // As a browser sends it for the dashboard.
@@ -80,8 +83,11 @@ async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_
 
     let stranger = Connector::load(cluster.certificate("authority.pem"), None)?.client_builder().build()?;
     let sale = json!({"name": "S1", "type": "sell", "quantity": 5000});
-    ensure!(stranger.post(format!("{url}/orders")).json(&sale).send().await?.status() == 401);
-    ensure!(stranger.get(format!("{url}/orders/by-key/first")).send().await?.status() == 401);
+    for request in
+        [stranger.post(format!("{url}/orders")).json(&sale), stranger.get(format!("{url}/orders/by-key/first"))]
+    {
+        read_error(request.send().await?, ErrorKind::Unauthenticated, "missing token").await?;
+    }
     Ok(())
 }
 

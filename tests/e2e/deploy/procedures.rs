@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::wait_until;
+use bazaar_harness::{refusal::check_reason, wait_until};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -82,7 +82,8 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.bought("kept").await?;
     project.follow_guide("backup.md", "operator bazaar backup -").await?;
     let inside = project.run("operator", &["bazaar", "backup", "orders.backup"], "").await;
-    ensure!(inside.is_err(), "a backup was written where it is deleted with the cluster");
+    let refusal = inside.err().context("a backup was written where it is deleted with the cluster")?;
+    check_reason(&refusal.to_string(), "orders.backup.partial: Read-only file system")?;
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 

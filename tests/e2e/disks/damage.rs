@@ -3,12 +3,16 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, faults::disk::copy_folder};
+use bazaar_harness::{
+    Cluster, Name,
+    faults::disk::copy_folder,
+    refusal::{check_error, check_reason},
+};
 use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Faults, StateDb},
 };
-use bazaar_protocol::status::events::EventDetails;
+use bazaar_protocol::{ErrorKind, status::events::EventDetails};
 use bazaar_shop::{Cents, apply::Changes};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, trade};
@@ -29,8 +33,7 @@ async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_file
     let file = largest(&data.join("raft"), "0", ".log")?;
     flip(&file, |bytes| bytes / 2)?;
     let damaged = fs::read(&file)?;
-    let shown = cluster.run_bazaar("log", &["log", "--data", data.to_str().context("the path is not UTF-8")?]).await;
-    ensure!(shown.is_err_and(|error| format!("{error:#}").contains("was synced up to")), "the damage is not named");
+    cluster.run_refused(&["log", "--data", &data.to_string_lossy()], 1, "was synced up to").await?;
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_status("Unavailable").await?;
     let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
@@ -118,8 +121,8 @@ async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Resu
     trade(&cluster, "400").await?;
     cluster.kill(Name::Replica(3));
     damage_old_orders(&mut cluster, &[1], 1).await?;
-    let (status, _) = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
-    ensure!(status == 500, "it returned damaged orders");
+    let orders = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
+    check_error(&orders, ErrorKind::Internal, "the order store failed")?;
     cluster.wait_status("replica 1 has damaged data, and votes until").await?;
     cluster.wait_status("replica 2 leads").await?;
     ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
@@ -138,7 +141,7 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
     repaired(&cluster, 3, 1).await?;
     cluster.check(Some(&records)).await?;
     fs::rename(&data, data.with_extension("gone"))?;
-    super::exit_error(&mut cluster, 3, &[70]).await.map(drop)
+    check_reason(&super::exit_error(&mut cluster, 3, &[70]).await?, "its files were deleted while it was in use")
 }
 
 #[tokio::test]
@@ -183,7 +186,11 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     }
     ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
     cluster.wait_logged(name, "ERROR replica 1 has different orders").await?;
-    ensure!(cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?.0 == 503);
+    check_error(
+        &cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?,
+        ErrorKind::NoLeader,
+        "its orders differ from those of the majority",
+    )?;
     check_the_rest(&cluster, &records).await?;
     cluster.replace(1).await?;
     cluster.check(Some(&records)).await.map(drop)

@@ -3,7 +3,8 @@
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, wait_until};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, refusal::check_error, wait_until};
+use bazaar_protocol::ErrorKind;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
 
@@ -195,8 +196,11 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     let before = cluster.get(&health(without)).await?.1["data"]["last_log_index"].clone();
     // The frontend retries each trade for a second, which is several times as long as an election.
     for attempt in 0..REFUSED_TRADES {
-        let (status, body) = cluster.trade(&format!("refused-{attempt}"), "S1", "buy", 1).await?;
-        ensure!(status == 503, "{status} {body}");
+        check_error(
+            &cluster.trade(&format!("refused-{attempt}"), "S1", "buy", 1).await?,
+            ErrorKind::NoQuorum,
+            "of 3 replicas",
+        )?;
         let (_, found) = cluster.get(&health(wiped)).await?;
         ensure!(found["data"]["role"] == "joining", "{found}");
         let (_, found) = cluster.get(&health(without)).await?;

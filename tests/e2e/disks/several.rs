@@ -5,10 +5,12 @@ use std::fs;
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::files, wait_until};
 use bazaar_order_raft::state_machine::{snapshot::current_generation, store::StateDb};
+use bazaar_protocol::ErrorKind;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, flip, largest, purged, repaired, trade};
 
-/// Returns a cluster that replica 3 leads, in which these replicas have noticed a damaged order. No log has that order.
+/// Returns a cluster in which these replicas have noticed a damaged order, while replica 3 led. No log has that
+/// order, and no repair has begun before the last of them has noticed it.
 async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
     let mut cluster = Cluster::start_with("raft.log_kept_entries = 5").await?;
     let records = trade(&cluster, "400").await?;
@@ -17,11 +19,22 @@ async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
         cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(id))).send().await?.error_for_status()?;
         purged(&cluster, id).await?;
     }
+    // A replica that has been repaired three times begins no other repair. Without this, the first replica could be
+    // repaired, or make the next one notice its damage and restart, before the test has asked that one.
+    let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("damaged-{number}")));
+    let earlier_repairs: Vec<_> = damaged.iter().flat_map(copies).collect();
+    for folder in &earlier_repairs {
+        fs::create_dir(folder)?;
+        fs::write(folder.join("DAMAGED"), "")?;
+    }
     damage_old_orders(&mut cluster, damaged, 3).await?;
-    let backups =
-        damaged.iter().map(|id| cluster.client().get(format!("{}/admin/backup", cluster.admin_url(*id))).send());
-    for backup in futures::future::join_all(backups).await {
-        ensure!(!backup.is_ok_and(|response| response.status().is_success()), "it sent damaged files");
+    // A backup reads all files.
+    for id in damaged {
+        cluster.wait_backup_refused(*id, ErrorKind::Internal, "Corruption").await?;
+    }
+    // A repair takes the first free name, so each `damaged-1` goes first, and in one step.
+    for (number, folder) in earlier_repairs.iter().enumerate() {
+        fs::rename(folder, cluster.folder().join(format!("archived-{number}")))?;
     }
     Ok(cluster)
 }
@@ -224,7 +237,8 @@ async fn a_quorum_that_answers_heartbeats_but_stores_nothing_is_reported_as_unav
     cluster.wait_status("cannot send a snapshot to replica 1").await?;
     cluster.kill(Name::Replica(2));
     let status = cluster.wait_status("but no quorum stores new trades").await?;
-    ensure!(status.contains("Unavailable") && cluster.run_bazaar("status", &["status"]).await.is_err(), "{status}");
+    ensure!(status.contains("Unavailable"), "{status}");
+    cluster.run_refused(&["status", "--wide"], 3, "but no quorum stores new trades").await?;
     for server in [cluster.url(), cluster.url_of(Name::Replica(3))] {
         let url = format!("{server}/readyz");
         let fails = || async { (cluster.client().get(&url).send().await.ok()?.status() == 503).then_some(()) };

@@ -1,7 +1,14 @@
 //! Full disks, failing syncs, and systems on which snapshots need a workaround.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::SmallDisk, wait_until};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::REPLICAS,
+    faults::disk::SmallDisk,
+    refusal::{check_error, check_reason},
+    wait_until,
+};
+use bazaar_protocol::ErrorKind;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, trade, trade_until_exit};
 
@@ -80,10 +87,12 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     let (status, body) = cluster.trade("second", "S0", "buy", 1).await?;
     ensure!(status == 507 && body["error"]["kind"] == "no_space", "{status} {body}");
     ensure!(cluster.trade("first", "S0", "buy", 1).await? == first);
-    ensure!(cluster.trade("first", "S0", "buy", 2).await?.0 == 422);
-    let is_unready =
-        || async { (cluster.get(&format!("{}/readyz", cluster.url())).await.ok()?.0 == 503).then_some(()) };
-    wait_until("the frontend is not ready", is_unready).await?;
+    check_error(&cluster.trade("first", "S0", "buy", 2).await?, ErrorKind::KeyReused, "already used this")?;
+    let readyz = format!("{}/readyz", cluster.url());
+    let is_unready = || async {
+        cluster.get(&readyz).await.ok().filter(|(status, body)| *status == 503 && body.to_string().contains("space"))
+    };
+    wait_until("the frontend is not ready for lack of space", is_unready).await?;
     cluster.run_bazaar("confirm", &["basket", "confirm", "1"]).await?;
     cluster.run_bazaar("read", &["order", "2"]).await?;
     cluster.run_bazaar("backup", &["backup", &cluster.folder().join("orders.backup").to_string_lossy()]).await?;
@@ -108,7 +117,7 @@ async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
     cluster.wait_ready(name).await?;
     let report = format!("{report}.{}", cluster.process(name)?.id());
     cluster.shim()?.fail_syncs(name, true)?;
-    trade_until_exit(&mut cluster, id, &[70]).await?;
+    check_reason(&trade_until_exit(&mut cluster, id, &[70]).await?.0, "cannot sync")?;
     let report = std::fs::read_to_string(report)?;
     ensure!(report.contains("calling init") && !report.contains("calling fini"), "{report}");
     Ok(())
@@ -203,7 +212,6 @@ async fn no_voter_is_removed_if_the_majority_would_then_need_a_full_disk() -> Re
         response.text().await.ok()?.contains("is full").then_some(())
     };
     wait_until("the leader refuses to hand over to the full replica", knows).await?;
-    let refusal = cluster.run_bazaar("remove", &["members", "remove", "2"]).await.err().context("it was removed")?;
-    ensure!(format!("{refusal:#}").contains("the disk of replica 1 is full"), "{refusal:#}");
+    cluster.run_refused(&["members", "remove", "2"], 5, "the disk of replica 1 is full").await?;
     trade(&cluster, "20").await.map(drop)
 }

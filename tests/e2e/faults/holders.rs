@@ -108,8 +108,9 @@ async fn replicas_reject_a_second_catalog() -> Result<()> {
     wait_until("the second catalog is rejected", rejected).await?;
     // Another replica could have chosen the second one, so no cache may be used until it has stopped.
     wait_until("the leader reports both, and the first has no lease", || async {
-        let (status, _) = cluster.get(&format!("{}/stocks/S1", cluster.url_of(Name::Catalog))).await.ok()?;
-        (status == 503 && problem(&cluster, Name::Catalog).await.ok()?.contains("second catalog")).then_some(())
+        let (status, body) = cluster.get(&format!("{}/stocks/S1", cluster.url_of(Name::Catalog))).await.ok()?;
+        let has_no_lease = status == 503 && body["error"]["message"].as_str()?.contains("has no lease");
+        (has_no_lease && problem(&cluster, Name::Catalog).await.ok()?.contains("second catalog")).then_some(())
     })
     .await?;
     ensure!(cluster.trade("both", "S1", "buy", 1).await?.0 == 200, "trades go on");

@@ -11,6 +11,7 @@ use bazaar_harness::{
     traffic::{AllowedFailures, Endpoint, Traffic},
     wait_until,
 };
+use bazaar_protocol::ErrorKind;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 
@@ -115,11 +116,15 @@ impl Fixture {
 
 /// Sends a request that must be rejected or get no response. Anything else, such as a 404, is an error.
 async fn refused(request: RequestBuilder) -> Result<Option<Value>> {
-    let Ok(answer) = request.timeout(NO_ANSWER_AFTER).send().await else { return Ok(None) };
-    let status = answer.status();
-    let Ok(body) = answer.json::<Value>().await else { return Ok(None) };
-    let refusals = [StatusCode::MISDIRECTED_REQUEST, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
-    ensure!(refusals.contains(&status), "{status} {body}");
+    let answer = async { request.timeout(NO_ANSWER_AFTER).send().await?.json::<Value>().await };
+    let body = match answer.await {
+        // The test's own link is not cut, so any other failure means that the replica has crashed.
+        Err(error) if error.is_timeout() => return Ok(None),
+        answer => answer?,
+    };
+    // Which of them it is depends on how much of its isolation the replica has noticed so far.
+    let refusals = [ErrorKind::OutcomeUnknown, ErrorKind::NoQuorum, ErrorKind::NoLeader, ErrorKind::NotLeader];
+    ensure!(refusals.iter().any(|kind| body["error"]["kind"] == kind.as_str()), "{body}");
     Ok(Some(body))
 }
 
@@ -155,7 +160,10 @@ async fn cut_off_leader(cut: Cut) -> Result<()> {
     for (key, body) in answers {
         let (status, found) = fixture.cluster.get(&format!("{}/orders/by-key/{key}", fixture.cluster.url())).await?;
         let denied = body.is_some_and(|body| body["error"]["outcome"] == "not_applied");
-        ensure!(status == StatusCode::NOT_FOUND || status == StatusCode::OK && !denied, "{key}: {status} {found}");
+        ensure!(
+            found["error"]["kind"] == "key_not_found" || status == StatusCode::OK && !denied,
+            "{key}: {status} {found}"
+        );
         let (status, first) = fixture.cluster.trade(key, "S0", "buy", 1).await?;
         ensure!(status == StatusCode::OK, "{key}: {status} {first}");
         let (status, again) = fixture.cluster.trade(key, "S0", "buy", 1).await?;

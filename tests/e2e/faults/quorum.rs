@@ -1,8 +1,8 @@
 //! One of three replicas, and a leader that was suspended.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait_until};
-use bazaar_protocol::status::events::EventDetails;
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, refusal::check_error, wait_until};
+use bazaar_protocol::{ErrorKind, status::events::EventDetails};
 
 #[tokio::test]
 async fn without_a_quorum_trades_are_rejected_and_stale_lookups_succeed() -> Result<()> {
@@ -26,8 +26,7 @@ async fn without_a_quorum_trades_are_rejected_and_stale_lookups_succeed() -> Res
     ensure!(message.contains("1 of 3 replicas"), "{message}");
     let (status, body) = cluster.get(&format!("{}/stocks/S1?consistency=stale", cluster.url())).await?;
     ensure!(status == 200 && body["data"]["version"] == 2, "{status} {body}");
-    let (status, body) = cluster.get(&format!("{}/stocks/S1", cluster.url())).await?;
-    ensure!(status == 503, "a lookup without a guarantee of freshness got {status} {body}");
+    check_error(&cluster.get(&format!("{}/stocks/S1", cluster.url())).await?, ErrorKind::NoLeader, "has no lease")?;
 
     let back = *followers.first().context("there is no follower")?;
     cluster.restart(Name::Replica(back)).await?;
@@ -50,7 +49,8 @@ async fn a_suspended_leader_returns_nothing_stale_when_it_resumes() -> Result<()
     cluster.signal(Name::Replica(suspended), "CONT")?;
     // Ask the old leader as soon as it can answer. It must not deny the order.
     let (status, body) = cluster.get(&format!("{}/orders/1", cluster.url_of(Name::Replica(suspended)))).await?;
-    ensure!(status != 404, "the old leader does not know an acknowledged order: {body}");
+    let has_stepped_back = ["not_leader", "no_leader", "no_quorum"].iter().any(|kind| body["error"]["kind"] == *kind);
+    ensure!(has_stepped_back || body["data"]["key"] == "meanwhile", "the old leader answers {status} {body}");
     cluster.wait_ready(Name::Replica(suspended)).await?;
     cluster.check(None).await?;
     Ok(())

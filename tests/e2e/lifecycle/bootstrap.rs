@@ -1,18 +1,17 @@
 //! `bazaar init` creates a cluster from replicas that all start with the same command (ADR 0010).
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{REPLICAS, wait_success},
+    refusal::read_error,
     wait_until,
 };
-use reqwest::StatusCode;
+use bazaar_protocol::ErrorKind;
+use reqwest::{Response, StatusCode};
 use serde_json::{Value, json};
-
-/// How long a test waits for a response that must not come.
-const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
 
 /// Starts three replicas without data.
 async fn three_new_replicas() -> Result<Cluster> {
@@ -79,11 +78,16 @@ async fn bootstrap_plan(cluster: &Cluster, cluster_id: &str) -> Result<Value> {
 }
 
 /// Sends one replica a step of a plan.
-async fn step(cluster: &Cluster, id: u64, step: &str, plan: &Value) -> Result<StatusCode> {
+async fn step(cluster: &Cluster, id: u64, step: &str, plan: &Value) -> Result<Response> {
     let mut body = plan.clone();
     body["step"] = step.into();
     let url = format!("{}/admin/bootstrap", cluster.admin_url(id));
-    Ok(cluster.client().post(url).json(&body).send().await?.status())
+    Ok(cluster.client().post(url).json(&body).send().await?)
+}
+
+/// Checks that a replica has rejected a step for this reason.
+async fn conflicts(response: Response, reason: &str) -> Result<()> {
+    read_error(response, ErrorKind::MembershipConflict, reason).await.map(drop)
 }
 
 #[tokio::test]
@@ -112,9 +116,7 @@ async fn repeated_and_simultaneous_inits_create_one_cluster() -> Result<()> {
 async fn init_needs_all_replicas() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
     cluster.kill(Name::Replica(2));
-    let mut call = cluster.start_bazaar("init", &["init", "--wait-s", "0"])?;
-    ensure!(!call.wait(Duration::from_secs(60)).await?.success(), "init succeeded without replica 2");
-    ensure!(call.output().contains("replica 2 does not answer"), "{}", call.output());
+    cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 does not answer").await?;
     ensure!(bootstrap_status(&cluster, 1).await?["prepared"].is_null(), "replica 1 accepted a plan without replica 2");
     cluster.launch(Name::Replica(2), false)?;
     let output = init(&cluster).await?;
@@ -148,8 +150,10 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     // With the vote of replica 2, replica 3 would become the leader without the order.
     let url = format!("{}/orders", cluster.url_of(Name::Replica(3)));
     let trade = json!({ "name": "S0", "type": "buy", "quantity": 1 });
-    let answer = cluster.client().post(url).json(&trade).timeout(NO_ANSWER_AFTER).send().await;
-    ensure!(answer.is_err() || answer.is_ok_and(|answer| !answer.status().is_success()), "replica 3 accepted a trade");
+    let answer = cluster.client().post(url).header("Idempotency-Key", "lost").json(&trade).send().await?;
+    // Replica 3 may remember a leader from before it was killed.
+    let body: Value = answer.json().await?;
+    ensure!(body["error"]["kind"] == "not_leader" || body["error"]["kind"] == "no_leader", "{body}");
     let (_, found) = cluster.get(&format!("{}/health", cluster.url_of(Name::Replica(3)))).await?;
     ensure!(found["data"]["role"] != "leader" && found["data"]["orders"] == 0, "{found}");
 
@@ -166,15 +170,15 @@ async fn init_completes_an_interrupted_prepare() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
     let plan = bootstrap_plan(&cluster, "cut-off").await?;
     for id in [1, 2] {
-        ensure!(step(&cluster, id, "prepare", &plan).await? == StatusCode::OK);
+        step(&cluster, id, "prepare", &plan).await?.error_for_status()?;
     }
     // The plan survives a restart. The replica rejects other plans, and does not begin before all replicas have agreed.
     cluster.kill(Name::Replica(2));
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_role(2, "joining").await?;
     let other = bootstrap_plan(&cluster, "other").await?;
-    ensure!(step(&cluster, 2, "prepare", &other).await? == StatusCode::CONFLICT);
-    ensure!(step(&cluster, 3, "begin", &plan).await? == StatusCode::CONFLICT);
+    conflicts(step(&cluster, 2, "prepare", &other).await?, "agreed to bootstrap with a different plan").await?;
+    conflicts(step(&cluster, 3, "begin", &plan).await?, "has not agreed to this bootstrap plan yet").await?;
     let output = init(&cluster).await?;
     ensure!(output.contains("created cluster cut-off"), "{output}");
     start_the_rest(&mut cluster).await?;
@@ -186,13 +190,13 @@ async fn init_completes_an_interrupted_begin_without_a_wiped_replica() -> Result
     let mut cluster = three_new_replicas().await?;
     let plan = bootstrap_plan(&cluster, "cut-off").await?;
     for id in REPLICAS {
-        ensure!(step(&cluster, id, "prepare", &plan).await? == StatusCode::OK);
+        step(&cluster, id, "prepare", &plan).await?.error_for_status()?;
     }
-    ensure!(step(&cluster, 1, "begin", &plan).await? == StatusCode::OK);
+    step(&cluster, 1, "begin", &plan).await?.error_for_status()?;
     wipe(&mut cluster, 3).await?;
     // A late request of the interrupted init names the deleted data directory.
     for late in ["prepare", "begin"] {
-        ensure!(step(&cluster, 3, late, &plan).await? == StatusCode::CONFLICT);
+        conflicts(step(&cluster, 3, late, &plan).await?, "has a new data directory").await?;
     }
     let output = wait_until("init creates the cluster with replicas 1 and 2", || async {
         init(&cluster).await.ok().filter(|output| output.contains("created cluster cut-off"))
@@ -209,14 +213,9 @@ async fn init_completes_an_interrupted_begin_without_a_wiped_replica() -> Result
 async fn init_fails_if_a_prepared_replica_was_wiped() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
     let plan = bootstrap_plan(&cluster, "cut-off").await?;
-    ensure!(step(&cluster, 1, "prepare", &plan).await? == StatusCode::OK);
+    step(&cluster, 1, "prepare", &plan).await?.error_for_status()?;
     wipe(&mut cluster, 2).await?;
-    let mut call = cluster.start_bazaar("init", &["init"])?;
-    ensure!(
-        !call.wait(Duration::from_secs(60)).await?.success(),
-        "init succeeded although replica 2 had lost its data"
-    );
-    ensure!(call.output().contains("empty the data directories"), "{}", call.output());
+    cluster.run_refused(&["init"], 1, "empty the data directories").await?;
     wipe(&mut cluster, 1).await?;
     ensure!(init(&cluster).await?.contains("created cluster"));
     start_the_rest(&mut cluster).await

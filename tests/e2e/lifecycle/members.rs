@@ -4,9 +4,11 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{REPLICAS, wait_success},
+    refusal::check_error,
     wait_until,
     workload::Workload,
 };
+use bazaar_protocol::ErrorKind;
 use serde_json::Value;
 
 async fn members(cluster: &Cluster) -> Result<Vec<Value>> {
@@ -77,20 +79,11 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() -> Result<()>
     clients.finish(&cluster).await
 }
 
-/// Runs a `bazaar members` command that must fail; returns the error.
-async fn refused(cluster: &Cluster, change: &str, id: &str) -> Result<String> {
-    match cluster.run_bazaar(change, &["members", change, id]).await {
-        Ok(output) => anyhow::bail!("'members {change} {id}' succeeded: {output}"),
-        Err(error) => Ok(error.to_string()),
-    }
-}
-
 #[tokio::test]
 async fn invalid_membership_changes_are_rejected() -> Result<()> {
     let cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
-    let error = refused(&cluster, "add", "9").await?;
-    ensure!(error.contains("unknown replica 9"), "{error}");
+    cluster.run_refused(&["members", "add", "9"], 2, "unknown replica 9").await?;
     // The request may be a retry, after a response was lost.
     let again = cluster.client().post(format!("{}/admin/members", cluster.admin_url(leader)));
     ensure!(again.json(&serde_json::json!({"action": "remove", "id": 9})).send().await?.status() == 200);
@@ -136,8 +129,7 @@ async fn the_last_voter_cannot_be_removed() -> Result<()> {
         cluster.run_bazaar("remove", &["members", "remove", &id.to_string()]).await?;
         cluster.stop(Name::Replica(id)).await?;
     }
-    let error = refused(&cluster, "remove", "1").await?;
-    ensure!(error.contains("replica 1 is the only voter"), "{error}");
+    cluster.run_refused(&["members", "remove", "1"], 5, "replica 1 is the only voter").await?;
     let (status, body) = cluster.trade("after", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");
     Ok(())
@@ -151,9 +143,9 @@ async fn a_replica_that_the_leader_cannot_reach_is_not_added() -> Result<()> {
     let elsewhere = format!("BAZAAR_ORDER_PEERS={}", cluster.reached_at(Name::Replica(5), true)?);
     cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(4), false)?;
     cluster.wait_role(4, "joining").await?;
-    let error = refused(&cluster, "add", "4").await?;
+
     let address = cluster.reached_at(Name::Replica(4), true)?;
-    ensure!(error.contains(&format!("peers address {address}: connection refused")), "{error}");
+    cluster.run_refused(&["members", "add", "4"], 5, &format!("peers address {address}: connection refused")).await?;
     ensure!(members(&cluster).await?.len() == 3, "replica 4 was added");
     cluster.kill(Name::Replica(4));
     cluster.launch(Name::Replica(4), false)?;
@@ -168,16 +160,19 @@ async fn changes_that_depend_on_a_dead_replica_are_rejected() -> Result<()> {
     let leader = cluster.leader().await?;
     let followers: Vec<u64> = REPLICAS.into_iter().filter(|id| *id != leader).collect();
     cluster.kill(Name::Replica(followers[0]));
-    let post = async |path: &str, body: Value| -> Result<(u16, Value)> {
+    let post = async |path: &str, body: Value| -> Result<(reqwest::StatusCode, Value)> {
         let request = cluster.client().post(format!("{}{path}", cluster.admin_url(leader))).json(&body);
         let answer = request.send().await?;
-        Ok((answer.status().as_u16(), answer.json().await?))
+        Ok((answer.status(), answer.json().await?))
     };
     let remove = serde_json::json!({ "action": "remove", "id": followers[1] });
-    let (status, body) = post("/admin/members", remove).await?;
-    ensure!(status == 409 && body["error"]["kind"] == "membership_conflict", "{status} {body}");
-    let (status, body) = post("/admin/transfer", serde_json::json!({ "to": followers[0] })).await?;
-    ensure!(status == 409 && body["error"]["kind"] == "transfer_failed", "{status} {body}");
+    check_error(
+        &post("/admin/members", remove).await?,
+        ErrorKind::MembershipConflict,
+        "only 1 of 2 voters would work",
+    )?;
+    let transfer = post("/admin/transfer", serde_json::json!({ "to": followers[0] })).await?;
+    check_error(&transfer, ErrorKind::TransferFailed, &format!("replica {}", followers[0]))?;
     ensure!(cluster.leader().await? == leader, "the leadership moved");
     let (status, body) = cluster.trade("after", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");

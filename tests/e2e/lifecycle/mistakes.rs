@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::REPLICAS,
@@ -67,13 +67,16 @@ async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_dele
     REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
     let status = cluster.wait_status("has run here").await?;
     ensure!(!status.contains("bazaar init"), "{status}");
-    let refusal = cluster.run_bazaar("init", &["init"]).await.err().context("a cluster was created")?;
-    ensure!(format!("{refusal:#}").contains("has run here"), "{refusal:#}");
+    cluster.run_refused(&["init"], 5, "has run here").await?;
 
     // Without any process that remembers, only a person can create a cluster. It stops when the catalog is back.
     cluster.stop(Name::Catalog).await?;
     cluster.kill(Name::Frontend(1));
-    ensure!(cluster.run_bazaar("init", &["init", "--unattended", "--wait-s", "1"]).await.is_err());
+    // The replicas remember a process for a moment, and 'init' would then fail for the same reason as above.
+    cluster.wait_status("bazaar init").await?;
+    cluster
+        .run_refused(&["init", "--unattended", "--wait-s", "1"], 3, "the catalog does not reach the replicas")
+        .await?;
     wait_until("the cluster is created", || async { cluster.run_bazaar("init", &["init"]).await.ok() }).await?;
     cluster.leader().await?;
     cluster.launch(Name::Catalog, false)?;

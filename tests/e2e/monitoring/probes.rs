@@ -1,10 +1,12 @@
 //! Liveness and readiness probes on every HTTP listener.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bazaar_harness::{
     cluster::{Cluster, Name, REPLICAS},
+    refusal::check_error,
     wait_until,
 };
+use bazaar_protocol::ErrorKind;
 use reqwest::StatusCode;
 
 async fn probe(cluster: &Cluster, url: &str) -> Result<(StatusCode, String)> {
@@ -39,14 +41,19 @@ async fn every_listener_has_a_liveness_and_a_readiness_probe_with_a_reason() -> 
         .collect();
     for listener in &left {
         let url = format!("{listener}/readyz");
-        let body = wait_until(format!("{listener} is not ready"), || async {
+        // Another reason can come first, such as a lease that has expired before the loss of the quorum is noticed.
+        let (kind, reason) = if *listener == cluster.url_of(Name::Catalog) {
+            (ErrorKind::NoLeader, "has no lease")
+        } else if cluster.http_urls(Name::Frontend(1)).contains(listener) {
+            (ErrorKind::NoQuorum, "1 of 3 replicas reachable")
+        } else {
+            (ErrorKind::NoQuorum, "has not heard from a quorum")
+        };
+        wait_until(format!("{listener} is not ready, with the error {}", kind.as_str()), || async {
             let (status, body) = probe(&cluster, &url).await.ok()?;
-            (status == StatusCode::SERVICE_UNAVAILABLE).then_some(body)
+            check_error(&(status, serde_json::from_str(&body).ok()?), kind, reason).ok()
         })
         .await?;
-        let reason: serde_json::Value = serde_json::from_str(&body).context(body.clone())?;
-        let message = reason["error"]["message"].as_str().unwrap_or_default();
-        ensure!(message.len() > 10, "{listener} gives no reason: {body}");
         let (status, body) = probe(&cluster, &format!("{listener}/livez")).await?;
         assert_eq!((status, body.as_str()), (StatusCode::OK, "ok\n"), "{listener}");
     }

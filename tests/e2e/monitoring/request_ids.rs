@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bazaar_harness::{
     cluster::{Cluster, Name},
     wait_until,
@@ -83,11 +83,14 @@ async fn a_failed_trade_is_logged_with_its_id() -> Result<()> {
     for id in [1, 2, 3].into_iter().filter(|id| *id != leader) {
         cluster.kill(Name::Replica(id));
     }
-    let status = trade(&cluster, "failed-trade").await?;
-    ensure!(status.is_server_error(), "a trade without a quorum got {status}");
+    // Until the frontend knows that, a trade could also end with an unknown outcome.
+    let readyz = format!("{}/readyz", cluster.url());
+    wait_until("the frontend has noticed the loss of the quorum", || async {
+        cluster.get(&readyz).await.ok().filter(|(_, body)| body["error"]["kind"] == "no_quorum")
+    })
+    .await?;
+    assert_eq!(trade(&cluster, "failed-trade").await?, StatusCode::SERVICE_UNAVAILABLE);
     let failed = wait_line(&cluster, Name::Frontend(1), "failed-trade", "request failed").await?;
-    assert_eq!(failed["status"], u64::from(status.as_u16()));
-    let kind = failed["kind"].as_str().context("the log line has no kind")?;
-    ensure!(["no_quorum", "no_leader", "outcome_unknown"].contains(&kind), "{failed}");
+    ensure!(failed["status"] == 503 && failed["kind"] == "no_quorum", "{failed}");
     Ok(())
 }

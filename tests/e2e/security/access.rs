@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, process::binary, project, tokens::tokens_file, wait::WAIT_MAX};
+use bazaar_harness::{
+    Cluster, Name, cluster::REPLICAS, process::binary, project, refusal::read_error, tokens::tokens_file,
+    wait::WAIT_MAX,
+};
 use bazaar_order_raft::{
     network::messages::{LinkKind, PeerHello},
     raft::types::RaftId,
@@ -301,7 +304,7 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     for path in paths {
         let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;
         let Some(methods) = answer.headers().get("allow") else {
-            ensure!(matches!(answer.status().as_u16(), 404 | 503), "TRACE {url}{path}: {}", answer.status());
+            read_error(answer, ErrorKind::NotFound, "path not found").await?;
             continue;
         };
         let methods = methods.to_str()?.split(',').filter(|method| *method != "HEAD");
@@ -403,8 +406,11 @@ impl Table {
             let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());
             let is_served = match dialer.dial(hello, Some("test-cluster")).await {
                 Ok(_) => true,
-                Err(CallError::Api(error)) if error.kind == ErrorKind::Overloaded => bail!(error),
-                Err(_) => false,
+                Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden => false,
+                Err(CallError::Api(error)) if error.kind == ErrorKind::MembershipConflict && id == JOINING => false,
+                // A stranger gets no further than the TLS handshake.
+                Err(_) if self.settings.tls && matches!(certificate, Plain | Missing | Foreign) => false,
+                Err(error) => bail!("peers of replica {id}, {certificate:?}: {error:?}"),
             };
             let expected = self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::Direct);
             let verdict = |is_served| if is_served { Verdict::Served } else { Verdict::Forbidden };

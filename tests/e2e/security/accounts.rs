@@ -3,13 +3,20 @@
 use std::fs;
 
 use anyhow::Result;
-use bazaar_harness::{Cluster, Name, tokens::tokens_file, wait::WAIT_MAX, wait_until};
+use bazaar_harness::{
+    Cluster, Name,
+    refusal::{check_reason, expect_error},
+    tokens::tokens_file,
+    wait::WAIT_MAX,
+    wait_until,
+};
+use bazaar_protocol::ErrorKind;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::api::{
-    baskets::{buy, column, data, error, get, keyed, post},
+    baskets::{buy, column, data, get, keyed, post},
     stream::Followed,
 };
 
@@ -42,30 +49,41 @@ fn buys(cluster: &Cluster, account: Option<&str>) -> [RequestBuilder; 5] {
     ]
 }
 
+/// Checks the status and the reason of a refusal. Errors in the legacy forms have no kind.
+async fn is_refused(request: RequestBuilder, status: u16, reason: &str) -> Result<()> {
+    let response = request.send().await?;
+    assert_eq!(response.status(), status, "{}", response.url());
+    check_reason(&response.text().await?, reason)
+}
+
 #[tokio::test]
 async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()> {
     let (cluster, _folder) = &start().await?;
     for account in ["alice", "bob"] {
         data(post(cluster, "/baskets").bearer_auth("till").json(&hold(Some(account)))).await?;
     }
-    for (path, refusals, permitted) in [
-        ("/baskets/1/confirm", [("shop", 403), ("alice", 403)], "till"),
-        ("/orders/1/returns", [("shop", 403), ("alice", 403)], "boss"),
-        ("/baskets/2/cancel", [("shop", 403), ("alice", 404)], "boss"),
+    let other_token = (ErrorKind::Forbidden, "only the token that made this");
+    for (path, for_alice, permitted) in [
+        ("/baskets/1/confirm", other_token, "till"),
+        ("/orders/1/returns", other_token, "boss"),
+        ("/baskets/2/cancel", (ErrorKind::BasketNotFound, "basket not found"), "boss"),
     ] {
-        for (token, status) in refusals {
-            assert_eq!(error(status, keyed(cluster, path, path).bearer_auth(token)).await?["outcome"], "not_applied");
+        for (token, (kind, reason)) in [("shop", other_token), ("alice", for_alice)] {
+            let error = expect_error(keyed(cluster, path, path).bearer_auth(token), kind, reason).await?;
+            assert_eq!(error["outcome"], "not_applied");
         }
         data(post(cluster, path).bearer_auth(permitted)).await?;
     }
-    for (token, account, status) in
-        [("till", Some("bob"), 200), ("alice", None, 200), ("alice", Some("alice"), 200), ("alice", Some("bob"), 403)]
-    {
+    for (token, account) in [("till", Some("bob")), ("alice", None), ("alice", Some("alice"))] {
         for request in buys(cluster, account) {
-            assert_eq!(request.bearer_auth(token).send().await?.status(), status, "{token} for {account:?}");
+            assert_eq!(request.bearer_auth(token).send().await?.status(), 200, "{token} for {account:?}");
         }
     }
-    error(404, post(cluster, "/orders/3/returns").bearer_auth("alice")).await?;
+    for request in buys(cluster, Some("bob")) {
+        is_refused(request.bearer_auth("alice"), 403, "the token is bound to account 'alice'").await?;
+    }
+    expect_error(post(cluster, "/orders/3/returns").bearer_auth("alice"), ErrorKind::OrderNotFound, "order not found")
+        .await?;
     data(post(cluster, "/orders/8/returns").bearer_auth("alice")).await?;
     for (token, account, quantity) in [("alice", "alice", 9), ("guest", "bob", 5)] {
         let account = data(get(cluster, &format!("/accounts/{account}")).bearer_auth(token)).await?;
@@ -90,8 +108,13 @@ async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()>
         };
         for path in ["/orders/", "/orders?order_no=", "/order?order_number=", "/baskets/"] {
             for number in 1..=3 {
-                let status = read(&format!("{path}{number}")).send().await?.status();
-                assert_eq!(status, if number == own { 200 } else { 404 }, "{token:?}: {path}{number}");
+                let request = read(&format!("{path}{number}"));
+                if number == own {
+                    assert_eq!(request.send().await?.status(), 200, "{token:?}: {path}{number}");
+                } else {
+                    is_refused(request, 404, if path == "/baskets/" { "basket not found" } else { "order not found" })
+                        .await?;
+                }
             }
         }
         for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
@@ -146,9 +169,9 @@ async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
 
     data(post(cluster, "/orders").bearer_auth("till").json(&trade(Some("alice")))).await?;
     assert!(!stream.text().await?.contains("event: order"));
-    for (path, key) in changes {
-        assert_eq!(error(404, change(path, key)).await?["outcome"], "unknown");
-        assert_eq!(error(404, read(&format!("/orders/by-key/{key}"))).await?["kind"], "key_not_found");
+    for ((path, key), kind) in changes.into_iter().zip([ErrorKind::BasketNotFound, ErrorKind::OrderNotFound]) {
+        assert_eq!(expect_error(change(path, key), kind, "not found").await?["outcome"], "unknown");
+        expect_error(read(&format!("/orders/by-key/{key}")), ErrorKind::KeyNotFound, "key not found").await?;
     }
     Ok(())
 }
@@ -159,7 +182,12 @@ async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
     for token in ["alice", "till", "alice"] {
         data(post(cluster, "/baskets").bearer_auth(token).json(&hold(None))).await?;
     }
-    error(403, get(cluster, "/baskets?token=alice").bearer_auth("till")).await?;
+    expect_error(
+        get(cluster, "/baskets?token=alice").bearer_auth("till"),
+        ErrorKind::Forbidden,
+        "needs the scope 'admin'",
+    )
+    .await?;
     let said =
         cluster.run_bazaar("cancel", &["basket", "holds", "--made-by", "alice", "--cancel", "--token", "boss"]).await?;
     // A command that takes long first prints what it waits for.

@@ -1,8 +1,9 @@
 //! The log says who has asked for an operator's action, and whose credentials were refused.
 
 use anyhow::{Result, ensure};
-use bazaar_harness::{Cluster, Name};
-use reqwest::StatusCode;
+use bazaar_harness::{Cluster, Name, refusal::read_error};
+use bazaar_protocol::ErrorKind;
+
 use serde_json::json;
 
 #[tokio::test]
@@ -37,7 +38,7 @@ async fn refused_credentials_are_logged_at_a_bounded_rate() -> Result<()> {
     cluster.launch_all().await?;
     for _ in 0..ATTEMPTS {
         let response = cluster.client().get(format!("{}/stocks", cluster.url())).bearer_auth("a-guess").send().await?;
-        ensure!(response.status() == StatusCode::UNAUTHORIZED, "{}", response.status());
+        read_error(response, ErrorKind::Unauthenticated, "the token is invalid").await?;
     }
     cluster.wait_logged(Name::Frontend(1), "access refused").await?;
     let log = cluster.process(Name::Frontend(1))?.output();

@@ -3,7 +3,13 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, process::binary, tokens::tokens_file, workload::Workload};
+use bazaar_harness::{
+    Cluster, Name,
+    process::binary,
+    refusal::{check_reason, read_error},
+    tokens::tokens_file,
+    workload::Workload,
+};
 use bazaar_protocol::{
     ErrorKind,
     internal::{ClientHello, ToReplica},
@@ -72,28 +78,26 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let anonymous = Connector::load(authority.clone(), None)?;
     for address in inner_addresses(&cluster)? {
         let stream = TcpStream::connect(&address).await?;
-        let Ok(mut stream) = anonymous.to_host(stream, "127.0.0.1").await else { continue };
+        let mut stream = anonymous.to_host(stream, "127.0.0.1").await?;
         let _ = stream.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await;
         let mut answer = Vec::new();
         let read =
             timeout(CLOSED_MAX, stream.read_to_end(&mut answer)).await.context("the connection was not closed")?;
-        ensure!(read.is_err() && answer.is_empty(), "{address}: {}", String::from_utf8_lossy(&answer));
+        ensure!(answer.is_empty(), "{address}: {}", String::from_utf8_lossy(&answer));
+        check_reason(&format!("{read:?}"), "CertificateRequired")?;
     }
     // A frontend may read the Raft state, but not change members or take the catalog's lease.
     let frontend = (cluster.certificate("frontend.pem"), cluster.certificate("frontend.key"));
     let frontend = Connector::load(authority, Some(frontend))?.client_builder().build()?;
     let transfer = frontend.post(format!("{}/admin/transfer", cluster.admin_url(1))).body("{\"to\":2}").send().await?;
-    ensure!(transfer.status() == 403, "{}", transfer.status());
+    read_error(transfer, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
     let read = frontend.get(format!("{}/admin/raft", cluster.admin_url(1))).send().await?;
     ensure!(read.status() == 200, "{}", read.status());
     let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
-    ensure!(link.status() == 403, "{}", link.status());
+    read_error(link, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
     // Clients need no certificate, but must know the authority.
     let without = bazaar_server::security::tls::http_client().build()?;
-    ensure!(
-        without.get(format!("{}/stocks/S1", cluster.url())).send().await.is_err(),
-        "a client accepted a certificate from an unknown authority"
-    );
+    check_reason(&format!("{:?}", without.get(format!("{}/stocks/S1", cluster.url())).send().await), "UnknownIssuer")?;
     let url = cluster.url();
     // In a folder without a configuration that names the authority.
     let mut query = Command::new(binary("bazaar"));
@@ -118,11 +122,15 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
         let request = cluster.client().post(format!("{}/admin/stocks", cluster.url_of(Name::Catalog)));
         request.bearer_auth(token).json(&body).send().await
     };
-    for (token, status) in [("nobody", 401), ("till", 403), ("boss", 200)] {
-        let listed = list(token).await?.status();
-        let handed = transfer(token).await?.status();
-        ensure!(listed == status && handed == status, "{token}: {listed} {handed}");
+    for (token, kind, reason) in [
+        ("nobody", ErrorKind::Unauthenticated, "the token is invalid"),
+        ("till", ErrorKind::Forbidden, "lacks the scope 'admin'"),
+    ] {
+        read_error(list(token).await?, kind, reason).await?;
+        read_error(transfer(token).await?, kind, reason).await?;
     }
+    list("boss").await?.error_for_status()?;
+    transfer("boss").await?.error_for_status()?;
     let add = ["stocks", "add", "Newer", "--price", "1.50", "--quantity", "3", "--token", "boss"];
     let added = cluster.run_bazaar("add", &add).await?;
     ensure!(added.contains("added Newer: 3 at 1.50"), "{added}");
@@ -130,7 +138,7 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
         ["bench", "--duration-s", "1", "--warm-up-s", "0", "--connections", "4", "--stock", "New", "--token", "shop"];
     cluster.run_bazaar("bench", &bench).await?;
     // The tour adds a stock of its own, which only an admin may do.
-    ensure!(cluster.run_bazaar("denied", &["tour", "--yes", "--token", "till"]).await.is_err(), "the tour has traded");
+    cluster.run_refused(&["tour", "--yes", "--token", "till"], 5, "lacks the scope 'admin'").await?;
     cluster.run_bazaar("tour", &["tour", "--yes", "--token", "owner"]).await?;
     Ok(())
 }
@@ -175,10 +183,12 @@ async fn the_catalog_cannot_trade_and_no_process_can_pose_as_another() -> Result
             let result = link.call(|caller| ToReplica::Submit(operations, caller), None).await?;
             let error = bazaar_protocol::ApiError::from(result.err().context("the operation was accepted")?);
             ensure!(error.kind == ErrorKind::Forbidden, "{sender}: {error}");
+            check_reason(&error.message, "may not submit this operation")?;
         }
         let other = if sender == Identity::Frontend { Identity::Catalog } else { Identity::Frontend };
         let error = dial(other).await.err();
         ensure!(matches!(&error, Some(CallError::Api(error)) if error.kind == ErrorKind::Forbidden), "{error:?}");
+        check_reason(&format!("{error:?}"), &format!("the certificate belongs to {sender}, not to {other}"))?;
     }
     ensure!(cluster.stock("S1").await?["version"] == 1);
     Ok(())

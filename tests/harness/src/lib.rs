@@ -17,6 +17,7 @@ pub mod faults;
 pub mod networks;
 pub mod ports;
 pub mod process;
+pub mod refusal;
 pub mod tokens;
 pub mod traffic;
 pub mod workload;

@@ -1,17 +1,27 @@
 //! HTTP requests and client commands.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_protocol::{
+    ErrorKind,
     api::{Data, Health},
     status::{events::EventDetails, raft_view::RaftView},
 };
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use super::{Cluster, Name, REPLICAS, wait_success};
-use crate::{openapi, process::Process, wait::WAIT_MAX, wait_until};
+use super::{Cluster, FINISH_MAX, Name, REPLICAS, wait_success};
+use crate::{
+    openapi,
+    process::Process,
+    refusal::{check_error, check_reason},
+    wait::{POLL_INTERVAL, WAIT_MAX},
+    wait_until,
+};
 
 /// Pause between two runs of `bazaar status`, which are processes.
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
@@ -183,6 +193,34 @@ impl Cluster {
     /// Runs a command of the client, which must succeed; returns its output.
     pub async fn run_bazaar(&self, output: &str, arguments: &[&str]) -> Result<String> {
         wait_success(self.start_bazaar(output, arguments)?).await
+    }
+
+    /// Runs a command of the client, which must exit with this code and give this reason.
+    pub async fn run_refused(&self, arguments: &[&str], code: i32, reason: &str) -> Result<()> {
+        // A process appends to its file, and the reason must not come from an earlier command.
+        std::fs::write(self.folder().join("refused"), "")?;
+        let mut process = self.start_bazaar("refused", arguments)?;
+        let status = process.wait(FINISH_MAX).await?;
+        let output = process.output();
+        ensure!(status.code() == Some(code), "{arguments:?}: expected exit code {code}, got {status}:\n{output}");
+        check_reason(&output, reason)
+    }
+
+    /// Asks a replica for a backup until it refuses with this error. It may be unavailable for other reasons meanwhile,
+    /// for example while it looks for its leader, but it must never send a backup.
+    pub async fn wait_backup_refused(&self, id: u64, kind: ErrorKind, reason: &str) -> Result<()> {
+        let url = format!("{}/admin/backup", self.admin_url(id));
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let response = self.client.get(&url).send().await?;
+            let status = response.status();
+            ensure!(!status.is_success(), "replica {id} sends a backup");
+            let Err(other) = check_error(&(status, response.json().await?), kind, reason) else { return Ok(()) };
+            if status != StatusCode::SERVICE_UNAVAILABLE || Instant::now() > deadline {
+                return Err(other.context(format!("replica {id} refuses a backup for another reason")));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Like [`Self::run_bazaar`], but asks for JSON and parses it.
