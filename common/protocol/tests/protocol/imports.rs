@@ -22,6 +22,12 @@ fn notes(file: impl AsRef<[u8]>) -> String {
     import.notes.join("; ")
 }
 
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, ConfigError>, reason: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(reason), "{error}");
+}
+
 #[test]
 fn encodings_delimiters_and_number_formats_do_not_change_a_stock() {
     for file in [
@@ -47,7 +53,8 @@ fn a_column_on_hand_is_the_quantity() {
 fn whatever_is_left_out_or_interpreted_is_named() {
     let shop = "#,name,a=[b;c],price,quantity,\n#1,007,\"5\"\", x\n\ny\",1234.5,2000,3\" wide";
     assert_eq!(notes(shop), r##"ignored columns: "#", "a=[b;c]", number 6"##);
-    assert!(parse_stocks(shop).is_err(), "nobody reads notes when the catalog starts");
+    // Nobody reads notes when the catalog starts.
+    assert_fails(parse_stocks(shop), "expected only plain numbers and the columns");
     let windows = notes(b"name;price;quantity;Gr\xf6\xdfe\n007;1234,50\xa0\x80;2.000;\xe4");
     assert!(["Größe", "sign €", "\"2.000\" in line 2 as 2000"].iter().all(|note| windows.contains(note)), "{windows}");
     let renamed = import_stocks(b"SKU,Name,Price,Quantity\nA,a mug,1,1", &[("name".into(), "sku".into())]).unwrap();
@@ -97,7 +104,7 @@ fn a_column_that_looks_like_a_maximum_can_be_ignored() {
     let none = ("max_quantity".to_owned(), String::new());
     let import = import_stocks(file, std::slice::from_ref(&none)).unwrap();
     assert_eq!(import.notes, ["ignored columns: \"Max Order Qty\""]);
-    import_stocks(file, &[none.clone(), none]).unwrap_err();
+    assert_fails(import_stocks(file, &[none.clone(), none]), "--column names several columns for max_quantity");
 }
 
 #[test]
@@ -106,7 +113,7 @@ fn rows_of_an_export_that_are_no_articles_are_skipped_and_named() {
     let import = import_stocks(file, &[]).unwrap();
     assert_eq!(import.stocks.len(), 1);
     assert_eq!(import.notes[1], "skipped lines with neither a price nor a quantity: 2, 4");
-    import_stocks(b"name,price,quantity\nA,1,1\nB,,", &[]).unwrap_err();
+    assert_fails(import_stocks(b"name,price,quantity\nA,1,1\nB,,", &[]), "line 3: price is missing");
 }
 
 #[test]
@@ -116,8 +123,8 @@ fn rules_are_read_from_both_formats_and_hints_can_be_pasted() {
     assert_eq!(parse_stocks("name,price,quantity,Sellers,Max per account\n-$A,1,9,Owners,2.0").unwrap(), stocks);
     let command = "bazaar stocks add --price 1.00 --quantity 9 --sellers owners --max-per-account 2 -- '-$A'";
     assert_eq!(command_line(&stocks[0]), command);
-    parse_stocks(&toml.replace("owners", "owner")).unwrap_err();
-    parse_stocks(&toml.replace('2', "0")).unwrap_err();
+    assert_fails(parse_stocks(&toml.replace("owners", "owner")), "line 5: sellers must be");
+    assert_fails(parse_stocks(&toml.replace('2', "0")), "line 6: expected a whole number from 1");
     import_stocks(b"name,price,quantity,Max Qty\nA,1,9,5", &[("max_per_account".into(), "max qty".into())]).unwrap();
 }
 

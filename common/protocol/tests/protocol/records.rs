@@ -4,6 +4,8 @@ use bazaar_protocol::{
     ApiError, ErrorKind,
     api::{ErrorBody, trade_result},
     config::{ClusterConfig, stocks_file::parse_stocks},
+    limits::MESSAGE_BYTES_MAX,
+    query::Page,
     text::command_line,
 };
 use bazaar_shop::{
@@ -231,4 +233,23 @@ fn an_error_tells_the_client_the_available_quantity_or_the_price() {
     assert_eq!(ApiError::from(Rejection::NotABuy).available, Some(0));
     let price = Cents::new(7).unwrap();
     assert_eq!(ApiError::from(Rejection::PriceLimit { price }).price, Some(price));
+}
+
+#[test]
+fn a_long_message_loses_its_middle_and_no_part_of_a_character() {
+    let message = |text: &str| ApiError::new(ErrorKind::Internal, text).message;
+    let half = MESSAGE_BYTES_MAX / 2;
+    let [start, end] = ["a", "z"].map(|letter| letter.repeat(half));
+    assert_eq!(message(&format!("{start}{end}")), format!("{start}{end}"));
+    assert_eq!(message(&format!("{start}m{end}")), format!("{start}…{end}"));
+    let [start, end] = [&start[1..], &end[1..]];
+    assert_eq!(message(&format!("{start}üü{end}")), format!("{start}…{end}"));
+}
+
+#[test]
+fn a_page_says_whether_more_items_follow() {
+    for (count, items, more) in [(1, vec![1], false), (2, vec![1, 2], false), (3, vec![1, 2], true)] {
+        let page = Page::new(1..=count, 2, 7);
+        assert_eq!((page.items, page.more), (items, more));
+    }
 }

@@ -64,10 +64,20 @@ async fn invalid_tokens_are_rejected() {
     let old = format!("Bearer {OLD}");
     let basic = format!("Basic {TRADER}");
     let hash = format!("Bearer {}", tokens::hash(TRADER));
-    let cases: [&[&str]; 8] =
-        [&[], &["Bearer"], &["Bearer "], &["Bearer x"], &[&old], &[&basic], &[&hash], &[&trader, &trader]];
-    for case in cases {
-        assert_eq!(checked(&auth, case, Permission::Read), Err(ErrorKind::Unauthenticated), "{case:?}");
+    let [missing, invalid] = ["missing token", "the token is invalid or has expired"];
+    let cases: [(&[&str], &str); 8] = [
+        (&[], missing),
+        (&["Bearer"], missing),
+        (&["Bearer "], invalid),
+        (&["Bearer x"], invalid),
+        (&[&old], invalid),
+        (&[&basic], missing),
+        (&[&hash], invalid),
+        (&[&trader, &trader], missing),
+    ];
+    for (case, reason) in cases {
+        let error = auth.check(&with(case), Permission::Read).err().unwrap();
+        assert!(error.kind == ErrorKind::Unauthenticated && error.message.starts_with(reason), "{case:?}: {error}");
     }
 }
 

@@ -113,15 +113,15 @@ async fn a_call_without_an_answer_times_out() {
 
 #[tokio::test]
 async fn invalid_answers_are_errors() {
-    for invalid in [
-        b"nonsense\r\n\r\n".to_vec(),
-        answer(200, "", b"\xff"),
-        answer(500, "", b"<html>"),
-        answer(302, "location: /\r\n", b""),
+    for (invalid, reason) in [
+        (b"nonsense\r\n\r\n".to_vec(), "invalid HTTP version"),
+        (answer(200, "", b"\xff"), "expected value at line 1"),
+        (answer(500, "", b"<html>"), "unexpected response with status 500"),
+        (answer(302, "location: /\r\n", b""), "unexpected response with status 302"),
     ] {
         let text = String::from_utf8_lossy(&invalid).into_owned();
         let (result, _) = Server::start().await.call_answered(&invalid).await;
-        assert!(matches!(result, Err(CallError::Broken(_))), "{text}: {result:?}");
+        assert!(matches!(&result, Err(CallError::Broken(why)) if why.contains(reason)), "{text}: {result:?}");
     }
 }
 
@@ -162,9 +162,13 @@ async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same
     });
     let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(1), address);
     let mut dial = async || dialer.dial(ClientHello { wants_status: true }, Some("ours")).await;
-    for kind in [ErrorKind::NotFound, ErrorKind::NotFound, ErrorKind::WrongCluster] {
+    let other_replica = (ErrorKind::NotFound, "this is the address of replica-2");
+    for (kind, reason) in [other_replica, other_replica, (ErrorKind::WrongCluster, "cluster theirs")] {
         let error = dial().await.err().unwrap();
-        assert!(matches!(&error, CallError::Api(error) if error.kind == kind), "{error}");
+        assert!(
+            matches!(&error, CallError::Api(error) if error.kind == kind && error.message.contains(reason)),
+            "{error}"
+        );
     }
     assert_eq!(&**dial().await.unwrap().cluster(), "ours");
 }
@@ -175,4 +179,5 @@ async fn a_request_that_is_no_upgrade_is_rejected() {
     let url = caller.url(replica(1, "ours").await, ClientHello::PATH);
     let error = caller.get_json::<()>(&url, TIMEOUT).await.unwrap_err();
     assert!(matches!(&error, CallError::Api(error) if error.kind == ErrorKind::InvalidRequest), "{error}");
+    assert!(error.to_string().contains("expected an upgrade to"), "{error}");
 }

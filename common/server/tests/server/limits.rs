@@ -99,7 +99,8 @@ async fn clients_that_send_a_header_slowly_are_disconnected() {
         }
     };
     let ended: std::io::Result<()> = timeout(TIMEOUT, dripping).await.expect("the listener closes the connection");
-    assert!(ended.is_err());
+    let kind = ended.unwrap_err().kind();
+    assert!(matches!(kind, std::io::ErrorKind::BrokenPipe | std::io::ErrorKind::ConnectionReset), "{kind}");
 }
 
 #[tokio::test]

@@ -106,6 +106,13 @@ async fn get_path(connector: &Connector, served: &Served, path: &str) -> Result<
     Ok((answer.status().as_u16(), answer.text().await?))
 }
 
+/// Checks that a TLS handshake has failed because the certificate of the server is for other names.
+#[track_caller]
+fn assert_wrong_name<T>(result: Result<T, impl std::fmt::Debug>) {
+    let error = format!("{:?}", result.err().expect("the certificate was accepted"));
+    assert!(error.contains("NotValidForName"), "{error}");
+}
+
 #[tokio::test]
 async fn a_certificate_permits_only_the_requests_of_its_process() {
     let folder = Folder::new();
@@ -127,7 +134,9 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     let refused = publish(&frontend).await;
     assert!(matches!(refused, Err(CallError::Api(error)) if error.outcome == Some(CommitStatus::NotApplied)));
     for stranger in ["shop.example", "replica-01.bazaar.internal", "replica-1.bazaar.internal.shop.example"] {
-        assert!(get_path(&of(stranger), &served, "/look").await.is_err(), "{stranger}");
+        // The handshake succeeds, because the authority has signed the certificate. Then the server hangs up.
+        let error = CallError::from(get_path(&of(stranger), &served, "/look").await.unwrap_err());
+        assert!(matches!(error, CallError::Broken(_)), "{stranger}: {error:?}");
     }
 }
 
@@ -148,7 +157,11 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
         assert_eq!(format!("{error:?}"), format!("{of_http_client:?}"));
         errors.push(error);
     }
-    assert!(matches!(errors[..], [CallError::Untrusted(_), _, CallError::Untrusted(_)]), "{errors:?}");
+    // The two authorities have the same name, so a foreign certificate looks like one with a wrong signature.
+    let reasons =
+        ["AlertReceived(CertificateRequired)", "AlertReceived(DecryptError)", "InvalidCertificate(BadSignature)"];
+    let found: Vec<_> = errors.iter().map(|error| format!("{error:?}")).collect();
+    assert_eq!(found, reasons.map(|reason| format!("Untrusted({reason})")));
 }
 
 #[tokio::test]
@@ -159,8 +172,8 @@ async fn clients_reject_the_certificate_of_another_process() {
     let connector = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"])));
     let connect = async || TcpStream::connect(&served.address).await.unwrap();
     assert!(connector.to_host(connect().await, "catalog.bazaar.internal").await.is_ok());
-    assert!(connector.to_host(connect().await, "replica-2.bazaar.internal").await.is_err());
-    assert!(connector.to_host(connect().await, "127.0.0.2").await.is_err());
+    assert_wrong_name(connector.to_host(connect().await, "replica-2.bazaar.internal").await);
+    assert_wrong_name(connector.to_host(connect().await, "127.0.0.2").await);
 }
 
 #[tokio::test]
@@ -225,6 +238,7 @@ async fn a_public_listener_rejects_requests_that_need_a_certificate() {
     let caller = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
     let answer = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
     assert_eq!(answer.status(), 403);
+    assert!(answer.text().await.unwrap().contains("only processes of this cluster"));
 }
 
 #[tokio::test]
@@ -243,13 +257,15 @@ async fn valid_files_are_reloaded_and_open_connections_continue() {
     folder.sign("catalog", &["catalog.bazaar.internal", "127.0.0.2"]);
     served.tls.reload();
     assert_eq!(look().await, 200, "open connections continue");
-    assert!(get_path(&connector, &served, "/look").await.is_err(), "new connections get the new certificate");
+    // New connections get the new certificate, which lacks their address.
+    assert_wrong_name(get_path(&connector, &served, "/look").await);
     // A matching pair, but of another process.
     let (certificate, key) = folder.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1"]);
     fs::copy(certificate, folder.file("catalog.pem")).unwrap();
     fs::copy(key, folder.file("catalog.key")).unwrap();
     served.tls.reload();
-    assert!(get_path(&connector, &served, "/look").await.is_err(), "the previous certificate stays in use");
+    // The certificate of another process is not loaded, although it has the address.
+    assert_wrong_name(get_path(&connector, &served, "/look").await);
     folder.sign_catalog();
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok(), "a valid pair is loaded again");

@@ -1,3 +1,4 @@
 mod balances;
 mod hashes;
+mod lists;
 mod rule;

@@ -201,17 +201,24 @@ proptest! {
 
 #[test]
 fn invalid_quantities_are_rejected() {
-    for text in ["0", "-1", "1.5", "\"5\"", "1e3", "null", "9223372036854775808", "18446744073709551616", "1000000001"]
-    {
-        assert!(serde_json::from_str::<Quantity>(text).is_err(), "{text}");
+    for (texts, reason) in [
+        (&["0", "1000000001", "9223372036854775808"][..], "quantity must be a whole number from 1 to 1000000000"),
+        (&["-1", "1.5", "\"5\"", "1e3", "null", "18446744073709551616"], "expected u64"),
+    ] {
+        for text in texts {
+            let error = serde_json::from_str::<Quantity>(text).unwrap_err().to_string();
+            assert!(error.contains(reason), "{text}: {error}");
+        }
     }
     assert_eq!(serde_json::from_str::<Quantity>("1000000000").unwrap().get(), TRADE_QUANTITY_MAX);
 }
 
 #[test]
 fn invalid_prices_are_rejected() {
-    for text in ["1.005", "-1", "1e300", "\"1\""] {
-        assert!(serde_json::from_str::<Cents>(text).is_err(), "{text}");
+    let range = "price must be from 0 to 1000000000, with at most two decimals";
+    for (text, reason) in [("1.005", range), ("-1", range), ("1e300", range), ("\"1\"", "invalid type: string")] {
+        let error = serde_json::from_str::<Cents>(text).unwrap_err().to_string();
+        assert!(error.starts_with(reason), "{text}: {error}");
     }
 }
 
@@ -219,7 +226,8 @@ fn invalid_prices_are_rejected() {
 fn invalid_keys_are_rejected() {
     assert!(IdempotencyKey::new(&"k".repeat(255)).is_ok());
     for text in [String::new(), "k".repeat(256), "a\nb".into(), "ü".into(), "\u{7f}".into()] {
-        assert!(IdempotencyKey::new(&text).is_err(), "{text:?}");
+        let error = IdempotencyKey::new(&text).unwrap_err().to_string();
+        assert_eq!(error, "idempotency key must be 1 to 255 printable ASCII characters", "{text:?}");
     }
 }
 
@@ -229,7 +237,8 @@ fn references_are_short_and_cannot_disguise_an_order() {
         assert_eq!(Reference::new(text).unwrap().as_str(), text);
     }
     for text in ["", &"r".repeat(65), "two\nlines", "tab\t", "\u{202e}desrever", "\u{61c}", "\u{2028}"] {
-        assert!(Reference::new(text).is_err(), "{text:?}");
+        let error = Reference::new(text).unwrap_err().to_string();
+        assert_eq!(error, "reference must be 1 to 64 printable characters", "{text:?}");
     }
 }
 
