@@ -77,7 +77,8 @@ mod tests {
             assert_eq!(text.parse::<ClusterNumber>().unwrap().to_string(), text);
         }
         for malformed in ["", "@c", "1@", "1@a b", "1@a\nb", "+1", "-1", "x@c", "1.0", "18446744073709551616@c"] {
-            assert!(malformed.parse::<ClusterNumber>().is_err(), "{malformed}");
+            let error = malformed.parse::<ClusterNumber>().unwrap_err().to_string();
+            assert_eq!(error, "give a whole number, or NUMBER@CLUSTER", "{malformed}");
         }
     }
 }

@@ -133,6 +133,21 @@ mod tests {
         assert!(codec::encode(&stock).len() * STOCKS_MAX < INTERNAL_BODY_BYTES_MAX);
     }
 
+    #[test]
+    fn a_limit_outside_its_range_is_rejected_and_not_changed() {
+        let limit_of = |limit| {
+            let page = StockPageQuery { after: None, limit, prefix: Some("A".into()) }.page();
+            page.map(|page| page.unwrap().limit).map_err(|error| error.to_string())
+        };
+        assert_eq!(
+            [None, Some(1), Some(PAGE_STOCKS_MAX)].map(limit_of),
+            [PAGE_STOCKS_DEFAULT, 1, PAGE_STOCKS_MAX].map(Ok)
+        );
+        for limit in [0, PAGE_STOCKS_MAX + 1] {
+            assert_eq!(limit_of(Some(limit)), Err(format!("limit: expected 1 to {PAGE_STOCKS_MAX}, got {limit}")));
+        }
+    }
+
     proptest! {
         #[test]
         fn pages_contain_exactly_the_listed_stocks_with_the_prefix(

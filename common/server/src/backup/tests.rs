@@ -82,13 +82,24 @@ fn small() -> Vec<u8> {
 #[test]
 fn every_flipped_byte_is_detected() {
     let archive = small();
-    read_archive(&archive[..], &mut NullSink).unwrap();
+    let manifest = read_archive(&archive[..], &mut NullSink).unwrap().manifest;
+    let (files_start, files_end) = (header(&manifest).unwrap().len(), archive.len() - blake3::OUT_LEN);
     for position in 0..archive.len() {
         for flip in [0x01, 0x20, 0x80, 0xff] {
             let mut flipped = archive.clone();
             flipped[position] ^= flip;
-            let found = read_archive(&flipped[..], &mut NullSink);
-            assert!(found.is_err(), "byte {position} ^ {flip:02x} of {} is not detected", archive.len());
+            let error = read_archive(&flipped[..], &mut NullSink).err().map(|error| error.to_string());
+            let error = error.unwrap_or_else(|| panic!("byte {position} ^ {flip:02x} is not detected"));
+            let reasons: &[&str] = match position {
+                0..8 => &["not a bazaar backup"],
+                8..12 => &["is not supported"],
+                // The length of the manifest.
+                12..16 => &["the manifest is too large", "the file ends in the header", "the checksum of the header"],
+                _ if position < files_start => &["the checksum of the header"],
+                _ if position < files_end => &["the checksum of file"],
+                _ => &["the final checksum is wrong"],
+            };
+            assert!(reasons.iter().any(|reason| error.contains(reason)), "byte {position} ^ {flip:02x}: {error}");
         }
     }
 }
@@ -132,11 +143,33 @@ fn a_file_that_shrinks_while_it_is_read_is_an_error() {
 #[test]
 fn file_names_with_paths_are_neither_written_nor_read() {
     let contents = Contents::from([("../x".to_owned(), b"1".to_vec())]);
-    Archive::new(&manifest_of(&contents), &contents).unwrap_err();
+    let reason = "invalid file name \"../x\"";
+    let error = Archive::new(&manifest_of(&contents), &contents).unwrap_err();
+    assert!(error.to_string().ends_with(reason), "{error}");
     let mut archive = header(&manifest_of(&contents)).unwrap();
     archive.push(b'1');
     let error = read_archive(&archive[..], &mut NullSink).unwrap_err();
-    assert!(matches!(error, ArchiveError::Damaged(_)), "{error}");
+    assert!(matches!(&error, ArchiveError::Damaged(why) if why.ends_with(reason)), "{error}");
+}
+
+#[test]
+fn a_manifest_above_the_limit_is_rejected_before_it_is_read() {
+    for (length, reason) in [
+        (MANIFEST_BYTES_MAX, "truncated: the file ends in the header"),
+        (MANIFEST_BYTES_MAX + 1, "damaged: the manifest is too large"),
+    ] {
+        let start = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes()].concat();
+        assert_eq!(read_manifest(&start[..]).unwrap_err().to_string(), reason);
+    }
+}
+
+#[test]
+fn files_that_need_several_reads_are_restored_completely() {
+    let file = |bytes: usize| (bytes.to_string(), (0..251).cycle().take(bytes).collect());
+    let contents = Contents::from([READ_BYTES, READ_BYTES + 1, 2 * READ_BYTES + 1].map(file));
+    let written = std::rc::Rc::default();
+    read_archive(&archive_of(&contents)[..], &mut Written(std::rc::Rc::clone(&written))).unwrap();
+    assert!(*written.borrow() == contents, "the restored files differ");
 }
 
 proptest! {

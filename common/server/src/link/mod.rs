@@ -58,6 +58,8 @@ mod handshake;
 pub mod isolation;
 mod pulse;
 pub mod replicas;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
@@ -511,74 +513,4 @@ async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{DuplexStream, duplex};
-
-    use super::*;
-
-    fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
-        let stream: Box<dyn Transport> = Box::new(stream);
-        Link::start(async { Some(stream) }, 1_024, "test".into(), None, Cut::NEVER)
-    }
-
-    #[tokio::test]
-    async fn a_slow_message_arrives_while_a_silent_link_closes() {
-        let (near, mut peer) = duplex(16_384);
-        let mut slow: Link<(), String> = over(near);
-        let (near, _silent_peer) = duplex(16_384);
-        let mut silent: Link<(), String> = over(near);
-        let text = "x".repeat(15);
-        let frame = codec::encode(&Frame::Message(&text, Cause::default()));
-        peer.write_u32(frame.len().try_into().unwrap()).await.unwrap();
-        for byte in frame {
-            tokio::time::sleep(PING_EVERY).await;
-            peer.write_u8(byte).await.unwrap();
-        }
-        assert_eq!(slow.receive().await.unwrap().0, text);
-        assert!(slow.partly_received_at().is_some());
-        assert!(silent.receive().await.is_none());
-    }
-
-    #[tokio::test]
-    async fn a_call_ends_with_its_own_reply_or_with_its_link() {
-        let (near, far) = duplex(4_096);
-        let caller: Link<(u8, ReplyTo<u8>), ()> = over(near);
-        let mut callee: Link<(), (u8, ReplyTo<u8>)> = over(far);
-        let [first, second, lost] = [1, 2, 3].map(|number| caller.call(move |to| (number, to), None));
-        let mut calls = Vec::new();
-        for _ in 0..3 {
-            calls.push(callee.receive().await.unwrap().0);
-        }
-        for (number, to) in calls.into_iter().take(2).rev() {
-            callee.reply(to, &(number * 10));
-        }
-        assert_eq!((first.await, second.await), (Ok(10), Ok(20)));
-        drop(callee);
-        assert!(lost.await.is_err());
-        assert!(caller.call(|to| (4, to), None).await.is_err(), "a call on a closed link fails too");
-    }
-
-    #[tokio::test]
-    async fn a_full_queue_drops_periodic_messages_and_closes_the_link_for_others() {
-        let (near, _far) = duplex(1);
-        let link: Link<u8, ()> = over(near);
-        (0..2 * QUEUED_FRAMES_MAX).for_each(|_| link.offer(&1));
-        assert!(link.is_open());
-        (0..QUEUED_FRAMES_MAX).for_each(|_| link.send(&1, None));
-        assert!(!link.is_open());
-    }
-
-    #[tokio::test]
-    async fn an_invalid_frame_closes_the_link() {
-        for bytes in [&[0xff; 4][..], &[0, 0, 0, 0], &[0, 0, 0, 2, 1, 9]] {
-            let (near, mut far) = duplex(4_096);
-            let mut link: Link<(), ()> = over(near);
-            far.write_all(bytes).await.unwrap();
-            assert!(link.receive().await.is_none());
-            assert!(!link.shared.pulse.lock().is_dead(Instant::now()), "{bytes:?}");
-        }
-    }
 }

@@ -151,7 +151,8 @@ mod tests {
         for (destination, is_allowed) in [("document", true), ("image", false), ("iframe", false), ("empty", false)] {
             let request =
                 Request::get("/").header("sec-fetch-site", "cross-site").header("sec-fetch-dest", destination);
-            assert_eq!(check(&request.body(().into()).unwrap(), &AllowedHosts::Any, false).is_ok(), is_allowed);
+            let refusal = check(&request.body(().into()).unwrap(), &AllowedHosts::Any, false).err();
+            assert_eq!(refusal, (!is_allowed).then_some("other websites cannot use this listener"));
         }
     }
 
@@ -166,8 +167,9 @@ mod tests {
             ("127.0.0.1:8080", "null", false),
         ] {
             let request = Request::post("/").header("host", host).header("origin", origin).body(().into()).unwrap();
-            assert_eq!(check(&request, &AllowedHosts::Any, true).is_ok(), is_own, "{host} {origin}");
-            assert!(check(&request, &AllowedHosts::Any, false).is_err());
+            let reason = |is_public| check(&request, &AllowedHosts::Any, is_public).err()?.split(';').next();
+            assert_eq!(reason(true), (!is_own).then_some("the Origin header names another website"), "{host} {origin}");
+            assert_eq!(reason(false), Some("web pages cannot use this listener"));
         }
     }
 }

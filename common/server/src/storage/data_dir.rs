@@ -262,7 +262,8 @@ mod tests {
         fs::create_dir(&foreign).unwrap();
         fs::set_permissions(&foreign, Permissions::from_mode(0o755)).unwrap();
         fs::write(foreign.join("letters.txt"), "private").unwrap();
-        DataDir::open(&foreign, "catalog", 1).unwrap_err();
+        let error = DataDir::open(&foreign, "catalog", 1).unwrap_err().to_string();
+        assert!(error.contains("is not a data directory, but contains \"letters.txt\""), "{error}");
         assert_eq!((mode(&foreign), fs::read_dir(&foreign).unwrap().count()), (0o755, 1));
     }
 

@@ -133,6 +133,10 @@ mod tests {
         dir.verify(manifest).unwrap_err().to_string()
     }
 
+    fn manifest_error(manifest: &[SnapshotFile]) -> String {
+        check_manifest(manifest).unwrap_err().to_string()
+    }
+
     #[test]
     fn a_snapshot_matches_its_own_manifest() {
         let (_folder, dir) = filled();
@@ -166,10 +170,18 @@ mod tests {
     fn file_names_with_paths_are_rejected() {
         for name in ["", ".", "..", "../x", "/etc/passwd", "a/b", "a\0b", ".hidden", "a\\b"] {
             let file = SnapshotFile { name: name.into(), bytes: 1, crc32: 0 };
-            check_manifest(&[file]).unwrap_err();
+            assert_eq!(manifest_error(&[file]), format!("the snapshot is damaged: invalid file name {name:?}"));
         }
         let file = SnapshotFile { name: "a".into(), bytes: 1, crc32: 0 };
         check_manifest(std::slice::from_ref(&file)).unwrap();
-        check_manifest(&[file.clone(), file]).unwrap_err();
+        assert_eq!(manifest_error(&[file.clone(), file]), "the snapshot is damaged: duplicate file name 'a'");
+    }
+
+    #[test]
+    fn a_manifest_with_too_many_files_is_rejected() {
+        let file = |number: usize| SnapshotFile { name: number.to_string(), bytes: 1, crc32: 0 };
+        let files: Vec<_> = (0..=SNAPSHOT_FILES_MAX).map(file).collect();
+        check_manifest(&files[1..]).unwrap();
+        assert!(manifest_error(&files).ends_with(&format!("files, the maximum is {SNAPSHOT_FILES_MAX}")));
     }
 }

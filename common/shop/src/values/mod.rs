@@ -539,9 +539,12 @@ mod tests {
         let scoped = key("k").scoped(Some(&KeyScope::new("till-1").unwrap()));
         assert_eq!(codec::decode::<IdempotencyKey>(&codec::encode(&scoped)).unwrap(), scoped);
         let json = serde_json::to_string(&scoped).unwrap();
-        assert!(serde_json::from_str::<IdempotencyKey>(&json).is_err(), "{json}");
+        let error = serde_json::from_str::<IdempotencyKey>(&json).unwrap_err().to_string();
+        assert!(error.starts_with("idempotency key must be 1 to 255 printable"), "{json}: {error}");
         for text in ["\u{1f}k", "a b\u{1f}k", "till-1\u{1f}", "till-1\u{1f}k\u{1f}k", "a\u{1e}k"] {
-            assert!(codec::decode::<IdempotencyKey>(&codec::encode(&text)).is_err(), "{text:?}");
+            // postcard keeps no message, only that the value itself was rejected.
+            let error = codec::decode::<IdempotencyKey>(&codec::encode(&text)).unwrap_err();
+            assert!(matches!(error, codec::DecodeError::Damaged(postcard::Error::SerdeDeCustom)), "{text:?}: {error}");
         }
     }
 
@@ -563,7 +566,7 @@ mod tests {
     #[test]
     fn invalid_token_names_are_rejected() {
         for text in ["", "a b", "a/b", "ä", &"x".repeat(33)] {
-            assert!(KeyScope::new(text).is_err(), "{text}");
+            assert!(KeyScope::new(text).unwrap_err().to_string().starts_with("token name must be 1 to 32"), "{text}");
         }
     }
 }

@@ -180,3 +180,24 @@ impl Header {
         Err(format!("the header lacks {} (other columns: {others}); {next}", missing.join(" and ")))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_shortens_the_list_of_other_columns() {
+        let others: Vec<String> = (0..=COLUMNS_SHOWN_MAX).map(|number| format!("c{number}")).collect();
+        let named: Vec<String> = others.iter().map(|column| quoted(column)).collect();
+        let parse = |fields: &[&str], count: usize| {
+            let row = fields.iter().copied().chain(others[..count].iter().map(String::as_str)).collect();
+            Header::parse(&row, FIELDS, Purpose::Add).map(|header| header.ignored)
+        };
+        let shown = named[..COLUMNS_SHOWN_MAX].join(", ");
+        for (count, end) in [(COLUMNS_SHOWN_MAX, ""), (COLUMNS_SHOWN_MAX + 1, ", ...")] {
+            let error = parse(&["name", "price"], count).unwrap_err();
+            assert!(error.starts_with(&format!("the header lacks quantity (other columns: {shown}{end})")), "{error}");
+        }
+        assert_eq!(parse(&["name", "price", "quantity"], others.len()), Ok(named));
+    }
+}

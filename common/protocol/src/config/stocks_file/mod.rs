@@ -321,3 +321,27 @@ fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, Config
     }
     Ok(entries)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_shows_the_first_faults_and_counts_the_others() {
+        let error = |faults| {
+            let rows = "A,1\n".repeat(faults);
+            parse_stocks(&format!("name,price,quantity\n{rows}")).unwrap_err().to_string()
+        };
+        let fault = |line| format!("line {line}: expected 3 values like in the header, got 2");
+        let shown = (2..).take(FAULTS_SHOWN_MAX).map(fault).collect::<Vec<_>>().join("; ");
+        assert_eq!(error(FAULTS_SHOWN_MAX), shown);
+        assert_eq!(error(FAULTS_SHOWN_MAX + 1), format!("{shown}; and 1 more"));
+    }
+
+    #[test]
+    fn a_long_value_is_quoted_in_part() {
+        let longest = "ü".repeat(QUOTED_CHARS_MAX);
+        assert_eq!(quoted(&longest), format!("\"{longest}\""));
+        assert_eq!(quoted(&format!("{longest}x")), format!("\"{longest}\"..."));
+    }
+}

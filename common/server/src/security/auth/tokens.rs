@@ -247,18 +247,21 @@ mod tests {
     fn a_mistake_costs_only_its_own_entry() {
         let good = [entry("shop", "old", ""), entry("shop", "new", "")];
         let mistakes = [
-            entry("a", "x", "scope = 1"),
-            entry("a", "x", "\"unclosed"),
-            entry("a b", "x", ""),
-            entry("a", "x", "[[token]]\naccount = 'b'\n"),
-            "[[tokn]]\nname = 'a'\n".into(),
+            (entry("a", "x", "scope = 1"), "`scope`"),
+            (entry("a", "x", "\"unclosed"), "key with no value"),
+            (entry("a b", "x", ""), "token name must be"),
+            (entry("a", "x", "[[token]]\naccount = 'b'\n"), "`name`"),
+            ("[[tokn]]\nname = 'a'\n".into(), "`tokn`"),
         ];
-        for mistake in mistakes {
+        for (mistake, reason) in mistakes {
             let text = format!("{}{mistake}{}", good[0], good[1]);
             let (tokens, mistakes) = Tokens::parse_entries(&text);
             let found = ["old", "new", "x"].map(|secret| tokens.find(secret.as_bytes()).is_some());
             assert_eq!((found, mistakes.len()), ([true, true, false], 1), "{text}");
-            assert!(Tokens::parse(&text).is_err());
+            assert_eq!(mistakes[0].to_string(), "in the entry that begins at line 6");
+            for error in [&mistakes[0], &Tokens::parse(&text).unwrap_err()] {
+                assert!(format!("{error:#}").contains(reason), "{error:#}");
+            }
         }
     }
 
@@ -276,6 +279,20 @@ mod tests {
         for days in [0, 1, 30, 365, 3_650] {
             assert_eq!(parsed(&date_in(days)).unwrap(), today() + Duration::days(days.into()));
         }
-        assert!(parsed("2030-01-01T00:00:00Z").is_err());
+        let error = parsed("2030-01-01T00:00:00Z").unwrap_err().to_string();
+        assert_eq!(error, "expected a date such as 2030-01-31, got 2030-01-01T00:00:00Z");
+    }
+
+    #[test]
+    fn tokens_above_the_limit_are_reported_and_the_others_stay_valid() {
+        let file = |count: usize| (0..count).map(|number| entry("shop", &number.to_string(), "")).collect::<String>();
+        assert_eq!(Tokens::parse(&file(TOKENS_MAX)).unwrap().0.len(), TOKENS_MAX);
+        let too_many = file(TOKENS_MAX + 1);
+        assert!(Tokens::parse(&too_many).unwrap_err().to_string().starts_with("too many tokens"));
+        let (tokens, mistakes) = Tokens::parse_entries(&too_many);
+        let is_valid = |number: &usize| tokens.find(number.to_string().as_bytes()).is_some();
+        assert!((0..=TOKENS_MAX).filter(is_valid).eq(0..TOKENS_MAX));
+        let mistakes: Vec<_> = mistakes.iter().map(ToString::to_string).collect();
+        assert_eq!(mistakes, [format!("more than {TOKENS_MAX} tokens")]);
     }
 }
