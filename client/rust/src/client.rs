@@ -238,7 +238,7 @@ impl Bazaar {
             match &result {
                 Err(failure) if failure.is_retryable() => tracing::warn!("{url}{path}: {failure}"),
                 // Waiting does not cure an expired certificate or a broken proxy, but another frontend may work.
-                Err(Failure::Untrusted(_) | Failure::Foreign { status: ..304 | 305.., .. }) => {}
+                Err(failure @ (Failure::Untrusted(_) | Failure::Foreign { .. })) if failure.status() != Some(304) => {}
                 _ => guard.0 = None,
             }
             result

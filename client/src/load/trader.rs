@@ -248,7 +248,6 @@ impl VersionsSeen {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::exit::advised;
 
     #[test]
     fn a_lookup_of_a_lower_version_is_stale() {
