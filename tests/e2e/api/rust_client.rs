@@ -132,7 +132,7 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     let stock = bazaar.get_stock(name).await?;
     let etag = stock.etag.as_deref().context("no ETag")?;
     ensure!(bazaar.get_stock_if_changed(name, etag).await?.is_none());
-    ensure!(bazaar.list_stocks("A/B &", None).all().await? == [stock.data.clone()]);
+    ensure!(bazaar.list_stocks("A/B &", None).all().await?.iter().eq([&stock.data]));
     let mut stocks = bazaar.list_stocks("", None);
     ensure!([stocks.take(1).await?, stocks.all().await?].concat() == bazaar.accept_stale().get_stocks().await?.data);
 
@@ -159,7 +159,7 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     let [kept, dropped] =
         [bazaar.create_basket(&new_key(), &body).await?, bazaar.create_basket(&new_key(), &body).await?];
     let mut holds = bazaar.list_baskets(&BasketFilter { account: Some(account.clone()), ..BasketFilter::default() });
-    ensure!(holds.take(1).await? == [kept.data.clone()] && holds.all().await? == [dropped.data.clone()]);
+    ensure!(holds.take(1).await?.iter().eq([&kept.data]) && holds.all().await?.iter().eq([&dropped.data]));
     ensure!(bazaar.cancel_basket(&new_key(), dropped.id).await?.state == BasketState::Cancelled);
     let change = |lines| BasketChangeBody { lines: Some(lines), hold_seconds: None };
     let error = rejection(bazaar.change_basket(&new_key(), kept.id, &change(lines(11)?)).await)?;
