@@ -183,6 +183,12 @@ link_into() {
   [ "$2" -ef "$1/${2##*/}" ] || { mkdir -p "$1" && ln -sf "$2" "$1/"; }
 }
 
+# Whether tests can make network namespaces and packet rules.
+# The root of a container often lacks these rights.
+can_inject_faults() {
+  [ "$(id -u)" = 0 ] && type -P ip nft && : </dev/net/tun && unshare --net --mount nft add table inet probe
+}
+
 # Builds the programs that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
 build_for_tests() {
   build bazaar-sim

@@ -136,6 +136,8 @@ async fn calls_beyond_the_limit_of_a_link_wait_and_are_answered_later() {
     }
     // No call ends before its release, so the last one is still unread.
     wait_until("the limit is reached", || cluster.state.totals().orders >= most).await;
+    // If it had been read, its entry would be applied before this one.
+    cluster.write(Vec::new()).await;
     assert_eq!(cluster.state.totals().orders, most);
     cluster.release(u64::MAX);
     for (number, reply) in (1..).zip(in_time(join_all(replies)).await) {

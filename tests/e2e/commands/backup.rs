@@ -208,7 +208,9 @@ async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() 
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Result<()> {
-    let mut cluster = Cluster::start_on_network(1, "").await?;
+    let mut cluster = Cluster::prepare("")?;
+    cluster.create_network()?;
+    cluster.launch_all().await?;
     let deposed = cluster.leader().await?;
     cluster.network()?.isolate(Name::Replica(deposed))?;
     trade(&cluster, "buy", &["under-the-new-leader"]).await?;

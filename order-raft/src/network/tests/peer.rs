@@ -139,6 +139,8 @@ impl TestServer {
     }
 
     pub(super) async fn start_at(address: SocketAddr, peer: TestPeer) -> Self {
+        // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
+        bazaar_server::process::open_files::raise_limit(0).unwrap();
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let incoming = TempDir::new().unwrap();

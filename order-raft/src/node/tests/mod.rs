@@ -167,6 +167,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns once the leader has listed a million units of the stock A, and has released that entry.
     pub(crate) async fn start(followers: u64) -> Self {
+        // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
+        bazaar_server::process::open_files::raise_limit(0).unwrap();
         let [service, peers, admin] = [listen().await, listen().await, listen().await];
         let section = |id, [service, peers, admin]: [SocketAddr; 3]| {
             format!("[[replica]]\nid = {id}\nservice = '{service}'\npeers = '{peers}'\nadmin = '{admin}'\n")
