@@ -6,12 +6,13 @@ use std::{
 };
 
 use bazaar_protocol::{
+    ApiError, CommitStatus, ErrorKind,
     config::AuthConfig,
-    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch},
+    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch, Submitted},
     limits::PAGE_STOCKS_MAX,
 };
 use bazaar_server::{Caller, process::start::Replaced, security::auth::tokens::hash};
-use bazaar_shop::StockName;
+use bazaar_shop::{StockName, order::Decision};
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, LASTING_LEASE_MS, RunningCatalog, eventually};
@@ -285,6 +286,28 @@ async fn listing_changes_go_through_the_order_log() {
         for (request, reason) in cases {
             let answer = catalog.post_json("/admin/stocks", request).await;
             assert_eq!(expect_error(answer, 400, "invalid_request", reason).await["outcome"], outcome, "{request}");
+        }
+    }
+    catalog.stop().await;
+}
+
+/// An operator who is told `not_applied` sends the change again with a new key, and would restock twice.
+#[tokio::test]
+async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have_been_applied() {
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_listed().await;
+    let lost = || Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown));
+    let busy = || Err(ApiError::new(ErrorKind::Overloaded, "busy").with_outcome(CommitStatus::NotApplied));
+    let no_space = Ok(Submitted { log_index: 1, decisions: vec![Decision::NoSpace] });
+    for (last, refusal) in [(no_space, ApiError::no_space()), (Err(ApiError::upgrading()), ApiError::upgrading())] {
+        for (earlier, outcome) in [(vec![busy()], "not_applied"), (vec![lost(), busy()], "unknown")] {
+            cluster.leader.answers.lock().extend(earlier.into_iter().chain([last.clone()]));
+            let response =
+                catalog.post_json("/admin/stocks", r#"{"name":"BoarCo","action":"restock","quantity":5}"#).await;
+            let error = expect_error(response, refusal.code, refusal.kind.as_str(), &refusal.message).await;
+            assert_eq!(error["outcome"], outcome, "{error}");
         }
     }
     catalog.stop().await;

@@ -1,7 +1,7 @@
 //! Starts a catalog in this process, with a fake leader and fake frontends.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     future::Future,
     path::Path,
     sync::{
@@ -19,6 +19,7 @@ use axum::{
 };
 use bazaar_catalog::{Options, run};
 use bazaar_protocol::{
+    ApiError,
     api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
@@ -80,6 +81,8 @@ pub(crate) struct FakeLeader {
     pub(crate) committed: AtomicU64,
     /// The names in each request with listing changes.
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
+    /// The answers to the next requests with listing changes, which are then not executed.
+    pub(crate) answers: Mutex<VecDeque<Result<Submitted, ApiError>>>,
     /// The newest connection of the catalog, and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
@@ -188,7 +191,12 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
         while let Some((message, _)) = link.receive().await {
             match message {
                 ToReplica::Submit(operations, caller) => {
-                    link.reply(caller, &Ok(take_listings(&leader, operations).await))
+                    let prepared = leader.answers.lock().pop_front();
+                    let answer = match prepared {
+                        Some(answer) => answer.map_err(Into::into),
+                        None => Ok(take_listings(&leader, operations).await),
+                    };
+                    link.reply(caller, &answer);
                 }
                 _ => link.send(&leader.report(), None),
             }
@@ -295,6 +303,7 @@ impl Cluster {
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
             listed: Mutex::default(),
+            answers: Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
         });
         let routes =

@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
 use bazaar_server::security::auth::tokens::hash;
+use bazaar_test_support::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -119,6 +120,24 @@ async fn streams_end_when_their_token_is_revoked() {
     for mut stream in streams {
         let ending = async { while stream.chunk().await.unwrap().is_some() {} };
         timeout(TIMEOUT, ending).await.expect("the end in time");
+    }
+}
+
+/// A busy stream sends no comments, so it must check the token before its orders too.
+#[tokio::test]
+async fn a_stream_sends_no_order_after_its_token_is_revoked() {
+    let options = Options { keep_alive_every: Duration::from_secs(3_600), ..Options::default() };
+    let (bazaar, dir) = guarded_of(options, "").await;
+    let url = format!("http://{}/orders/stream", bazaar.public);
+    let mut stream = bazaar.client.get(url).bearer_auth("page").send().await.unwrap();
+    assert_eq!(stream.status(), 200);
+    fs::write(dir.path().join("tokens.toml"), "").unwrap();
+    let is_revoked = async || (bazaar.get_as("page", "/token").await.status == 401).then_some(());
+    wait_until("the token is revoked", is_revoked).await.unwrap();
+    bazaar.shared.world().add_order("BoarCo", "alice");
+    while let Some(chunk) = timeout(TIMEOUT, stream.chunk()).await.expect("the end in time").unwrap() {
+        let text = String::from_utf8_lossy(&chunk);
+        assert!(!text.contains("event: order"), "{text}");
     }
 }
 

@@ -1,8 +1,8 @@
-//! The limits of the routes and links, on a real leader.
+//! The limits and refusals of the routes and links, on a real leader.
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    internal::{ClientHello, StatusReport, ToReplica},
+    internal::{ClientHello, StatusReport, ToReplica, headers},
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
     query::{OrderByNumber, Query, TypedQuery},
 };
@@ -12,8 +12,9 @@ use bazaar_server::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
+use bazaar_shop::Operation;
 use futures::future::join_all;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     admin::LOG_ENTRIES_MAX,
@@ -25,7 +26,10 @@ use crate::{
     node::tests::{CLUSTER, Cluster, LEADER, WAIT_MAX, buy, in_time, order_numbers, wait_until},
     raft::data_dir::REPLACEMENT_FOLDER,
     snapshot_dir::SnapshotDir,
-    state_machine::{store::StateDb, tests::bulky_trades},
+    state_machine::{
+        store::StateDb,
+        tests::{bulky_trades, listing},
+    },
 };
 
 fn url(cluster: &Cluster, path: &str) -> String {
@@ -49,9 +53,9 @@ fn numbers(page: &Value, field: &str) -> Vec<u64> {
     page["data"].as_array().unwrap().iter().map(|item| item[field].as_u64().unwrap()).collect()
 }
 
-async fn link(cluster: &Cluster) -> Link<ToReplica, StatusReport> {
+async fn link(cluster: &Cluster, from: Identity) -> Link<ToReplica, StatusReport> {
     let address = cluster.config.replica(LEADER).unwrap().service.to_string();
-    let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(LEADER), address);
+    let mut dialer = Dialer::new(Connector::default(), from, Identity::Replica(LEADER), address);
     dialer.dial(ClientHello { wants_status: false }, Some(CLUSTER)).await.unwrap()
 }
 
@@ -98,7 +102,7 @@ async fn pages_of_orders_have_every_order_once() {
 async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
-    let link = link(&cluster).await;
+    let link = link(&cluster, Identity::Frontend).await;
     let reason = |refusal| {
         let ApiError { kind, message, .. } = ApiError::from(refusal);
         (kind, message)
@@ -126,7 +130,7 @@ async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
 #[tokio::test]
 async fn calls_beyond_the_limit_of_a_link_wait_and_are_answered_later() {
     let cluster = Cluster::start(0).await;
-    let link = link(&cluster).await;
+    let link = link(&cluster, Identity::Frontend).await;
     let most = CALLS_IN_FLIGHT_MAX as u64;
     let mut replies = Vec::new();
     for key in 0..=most {
@@ -163,4 +167,43 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let request = StateRequest { cluster_id: CLUSTER.into(), through: 0, bytes_max: u64::MAX };
     in_time(replacement::obtain(damaged.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
     assert!(has_all_rows(&damaged.path().join(REPLACEMENT_FOLDER)));
+}
+
+/// Only frontends check the tokens of those who trade.
+#[tokio::test]
+async fn the_catalog_submits_no_trade_even_among_listings() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let link = link(&cluster, Identity::Catalog).await;
+    let submit = async |operations| {
+        let reply = in_time(link.call(|caller| ToReplica::Submit(operations, caller), None)).await.unwrap();
+        reply.map(drop).map_err(ApiError::from).map_err(|error| (error.kind, error.message))
+    };
+    let list = || Operation::from(listing("B", 1));
+    let before = cluster.state.applied_index();
+    let refusal = Err((ErrorKind::Forbidden, format!("{} may not submit this operation", Identity::Catalog)));
+    for operations in [vec![buy(1)], vec![list(), buy(1)], vec![buy(1), list()]] {
+        assert_eq!(submit(operations).await, refusal);
+    }
+    assert_eq!(cluster.state.applied_index(), before);
+    assert_eq!(submit(vec![list()]).await, Ok(()));
+}
+
+/// After a restore, a version from the old cluster can stand for another price.
+#[tokio::test]
+async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_cluster() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let plain = json!({"key": "plain", "name": "A", "type": "buy", "quantity": 1});
+    let versioned = json!({"key": "versioned", "name": "A", "type": "buy", "quantity": 1, "stock_version": 1});
+    let (caller, url) = (Caller::new(), url(&cluster, "/orders"));
+    for orders in [json!([versioned]), json!([plain, versioned]), json!([versioned, plain])] {
+        let result = caller.post_json::<Value>(&url, &json!({"orders": orders}), WAIT_MAX).await;
+        let Err(CallError::Api(error)) = result else { panic!("{orders}: {result:?}") };
+        assert_eq!(error.kind, ErrorKind::WrongCluster);
+        assert!(error.message.contains("the required version does not name cluster"), "{error}");
+    }
+    assert_eq!(cluster.state.totals().orders, 0);
+    let named = caller.post(&url).header(headers::CLUSTER_ID, CLUSTER).json(&json!({"orders": [versioned, plain]}));
+    assert_eq!(numbers(&named.send().await.unwrap().json().await.unwrap(), "transaction_number"), [1, 2]);
 }

@@ -51,6 +51,23 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
 }
 
+/// A leader that lacks space knows only the keys that it has applied, and a lost call may still be committed.
+#[test]
+fn a_refusal_for_full_disks_is_certain_only_if_no_earlier_call_may_have_been_executed() {
+    for (earlier, outcome) in
+        [(CallError::Refused, CommitStatus::NotApplied), (CallError::Timeout, CommitStatus::Unknown)]
+    {
+        let mut harness = Harness::with_leader();
+        let id = harness.trade("a");
+        harness.call_fails(earlier);
+        harness.finds_leader(2, 6);
+        let (call, ..) = harness.calls.remove(0);
+        harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![Decision::NoSpace]) }));
+        let error = harness.error_of(id);
+        assert_eq!((error.kind, error.outcome), (ErrorKind::NoSpace, Some(outcome)));
+    }
+}
+
 #[test]
 fn a_sent_trade_is_unknown_at_its_deadline_and_the_others_in_its_call_continue() {
     let mut harness = Harness::new();

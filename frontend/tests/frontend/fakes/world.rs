@@ -116,8 +116,11 @@ impl World {
     }
 
     /// Answers a request about one of the holds with that hold, unchanged. Any other operation gets `KeyReused`, which
-    /// is a possible decision for all of them.
+    /// is a possible decision for all of them. A key that has a stored outcome always gets that.
     fn decide_other(&mut self, operation: &Operation) -> Decision {
+        if let Some(stored) = self.outcomes.get(operation.key()) {
+            return Decision::Replayed(stored.outcome);
+        }
         let Operation::OnBasket(request) = operation else { return Decision::KeyReused };
         let Some(hold) = self.holds.iter_mut().find(|hold| hold.id == request.id) else { return Decision::KeyReused };
         if self.holds_grow {

@@ -3,6 +3,7 @@
 //! The leases last an hour here, so the leader is still waiting for those of earlier leaders when a test ends. An entry
 //! is therefore released only when the test reports it as exposed, as the catalog would.
 
+mod catalog;
 mod limits;
 mod quorum;
 mod release;
@@ -33,7 +34,8 @@ use crate::{
     state_machine::tests::{listing, open_for_tasks, trade},
 };
 
-pub(crate) const CLUSTER: &str = "test-cluster";
+/// The id of a restored cluster, which accepts a stock version only together with its id.
+pub(crate) const CLUSTER: &str = "restored-test";
 /// Higher than the ids of all followers, so that this replica starts the first election at once.
 pub(crate) const LEADER: ReplicaId = 9;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -2,11 +2,15 @@
 
 use std::pin::pin;
 
-use bazaar_protocol::{api::MemberChange, query::OrderByNumber};
+use bazaar_protocol::{api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
+use bazaar_server::{
+    link::Dialer,
+    security::tls::{self, Connector},
+};
 use futures::poll;
 
 use super::*;
-use crate::network::messages::PeerStatus;
+use crate::network::messages::{LinkKind, PeerHello, PeerStatus};
 
 fn conflict(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipConflict, text)
@@ -86,7 +90,7 @@ async fn the_only_voter_stays_and_strangers_get_no_vote() {
     let none = conflict("only 0 of 1 voters would work, which is not a majority");
     cluster.refuses(MemberChange::CheckStop { id: LEADER }, none).await;
     cluster.refuses(MemberChange::Promote { id: 4 }, conflict("replica 4 is not a member; add it first")).await;
-    let stranger = cluster.node.readmit(bazaar_protocol::internal::RejoinRequest::Confirm(4)).await.unwrap_err();
+    let stranger = cluster.node.readmit(RejoinRequest::Confirm(4)).await.unwrap_err();
     assert!(stranger.message.starts_with("replica 4 is not a voter;"), "{stranger}");
 
     let _other_change = cluster.node.changing_members.lock().await;
@@ -156,6 +160,59 @@ async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
     }
     cluster.followers[1].answer(Answers::All);
     assert_eq!(read.await, Ok(None));
+}
+
+/// The replica gives up its files after the reply, and a deposed leader may lack entries that are in them.
+#[tokio::test]
+async fn a_damaged_replica_is_readmitted_only_after_a_majority_has_confirmed_the_leader() {
+    let cluster = Cluster::start(4).await;
+    let node = &cluster.node;
+    cluster.followers[1..].iter().for_each(|follower| follower.answer(Answers::Nothing));
+    let mut reply = pin!(node.readmit(RejoinRequest::Confirm(4)));
+    tokio::select! {
+        biased;
+        early = &mut reply => panic!("only two of five voters have confirmed the leader: {early:?}"),
+        has_answered = node.answers_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_answered),
+    }
+    cluster.followers[1].answer(Answers::All);
+    assert_eq!(reply.await.unwrap().cluster_id, CLUSTER);
+}
+
+/// After a restore, the new cluster has the addresses of the old one. With its index, a backup could lack orders.
+#[tokio::test]
+async fn a_follower_takes_no_read_index_from_another_cluster() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let listener = listen().await;
+    let admin = listener.local_addr().unwrap().to_string();
+    let (answers_as, cluster_id) = watch::channel(CLUSTER);
+    let answer = move || {
+        let data = serde_json::json!({"data": {"cluster_id": *cluster_id.borrow(), "index": 1}});
+        std::future::ready(axum::Json(data))
+    };
+    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
+    tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+
+    // Replica 1 joins with that admin address, and begins the next term.
+    let next = Follower::start(RaftId::initial(1), listen().await, &cluster.config, &cluster.empty);
+    let member = Member { peers: next.address.to_string(), admin: admin.clone(), ..Member::default() };
+    in_time(node.raft.add_learner(next.id, member, false)).await.unwrap();
+    cluster.wait_for_catch_up(next.id).await;
+    cluster.change(MemberChange::Promote { id: 1 }).await.unwrap();
+    let address = cluster.config.replica(LEADER).unwrap().peers.to_string();
+    let mut dialer =
+        Dialer::new(Connector::default(), tls::Identity::Replica(1), tls::Identity::Replica(LEADER), address);
+    let hello = PeerHello { from: next.id, to: node.raft_id, kind: LinkKind::Control };
+    let _sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
+    let vote = Vote::new_committed(node.status().term + 1, next.id);
+    let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    in_time(node.raft.append_entries(heartbeat)).await.unwrap();
+    wait_until("the replica follows", || node.status().leader == Some(1) && node.hears_leader()).await;
+
+    assert_eq!(node.catch_up().await, Ok(()));
+    answers_as.send_replace("restored");
+    let text = format!("address {admin} now belongs to cluster restored");
+    assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
 }
 
 #[tokio::test]

@@ -108,6 +108,22 @@ async fn responses_without_disk_space_wait_for_the_release() {
     assert_eq!((log_index, cancelled.outcome()), (index, Some(Outcome::Basket { id: 1 })));
 }
 
+/// The end of the hold gets no entry here, so the proposer does not hold the response back.
+#[tokio::test]
+async fn a_repetition_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_room() {
+    let cluster = Cluster::start(2).await;
+    let log_index = cluster.write(vec![buy("first"), hold()]).await.log_index;
+    for follower in &cluster.followers {
+        *follower.condition.room.lock() = Room::Exhausted;
+    }
+    wait_until("the leader knows that no room is left", || cluster.node.is_exhausted()).await;
+    let response = cluster.waits_for(log_index, cluster.node.submit(vec![cancel(), buy("first")])).await;
+    assert_eq!(
+        response,
+        Ok(Submitted { log_index, decisions: vec![Decision::NoSpace, Decision::Replayed(FIRST_ORDER)] })
+    );
+}
+
 /// The result shows no entry, so only the first of the two waits in [`Node::read`] can hold it back.
 #[tokio::test]
 async fn a_read_waits_for_the_release_of_all_that_was_committed_before_it() {

@@ -128,6 +128,16 @@ fn a_search_that_has_examined_enough_continues_at_the_next_order() {
 }
 
 #[test]
+fn a_search_continues_after_a_page_without_a_match() {
+    let last = SEARCHED_ORDERS_MAX as u64 + 1;
+    let shop = shop_with_orders(last, |number| number == last);
+    assert_eq!(found_orders(&shop, search(Some(name("B")), ann(), 100)), [vec![], vec![last]]);
+    let of_b = FindEvents { name: Some(name("B")), account: ann(), limit: 100, ..FindEvents::default() };
+    // The events 1 and 2 are the listings.
+    assert_eq!(found_events(&shop, of_b), [vec![], vec![last + 2]]);
+}
+
+#[test]
 fn a_page_of_events_ends_when_it_is_large_and_the_next_one_continues_there() {
     let count = 2 * BASKET_LINES_MAX as u64;
     let shop = shop_with_orders(count, |_| false);
