@@ -64,7 +64,7 @@ type IdPath = Result<Path<String>, PathRejection>;
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
     extensions(("x-errors" = json!([
-        SUBMIT_ERRORS, ErrorKind::BasketRejected, ErrorKind::TooManyHolds, ErrorKind::KeyReused,
+        SUBMIT_ERRORS, ErrorKind::BasketRejected, ErrorKind::TooManyHolds, ErrorKind::KeyReused, ErrorKind::BasketNotFound,
     ]))),
 )]
 pub(super) async fn create(State(app): State<Arc<App>>, request: Request) -> Response {
@@ -166,6 +166,7 @@ pub(super) async fn change(State(app): State<Arc<App>>, path: IdPath, request: R
     )),
     extensions(("x-errors" = json!([
         SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::ReturnLimit, ErrorKind::BasketRejected,
+        ErrorKind::OrderNotFound,
     ]))),
 )]
 pub(super) async fn give_back(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {

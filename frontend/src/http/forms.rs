@@ -61,7 +61,7 @@ pub(super) struct LegacyQuery {
             "stock_version": 12, "time": "2026-03-01T09:30:00.123Z", "returned": 0, "key": "k1",
         }}),
     )),
-    extensions(("x-errors" = json!([SUBMIT_ERRORS, TRADE_ERRORS]))),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, TRADE_ERRORS, ErrorKind::OrderNotFound]))),
 )]
 pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.trade);

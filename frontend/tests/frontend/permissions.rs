@@ -381,8 +381,7 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
 
     bazaar.shared.world().orders[0].account = Some(AccountId::new("bob").unwrap());
     for retry in [trade(), give_back()] {
-        // `send` would reject this response, because the API description lacks `order_not_found` for these routes.
-        let body: Value = retry.send().await.unwrap().json().await.unwrap();
+        let body = send(retry).await.json();
         let error = json!({"code": 404, "kind": "order_not_found", "message": "order not found", "outcome": "unknown"});
         assert_eq!(body, json!({"error": error}));
     }
