@@ -7,12 +7,17 @@ use std::{
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind,
-    config::AuthConfig,
+    config::{AuthConfig, TlsConfig},
     internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch, Submitted},
     limits::PAGE_STOCKS_MAX,
 };
-use bazaar_server::{Caller, process::start::Replaced, security::auth::tokens::hash};
+use bazaar_server::{
+    Caller, Tls,
+    process::start::Replaced,
+    security::{auth::tokens::hash, tls::Identity},
+};
 use bazaar_shop::{StockName, order::Decision};
+use bazaar_test_support::certificates;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, LASTING_LEASE_MS, RunningCatalog, eventually};
@@ -174,7 +179,7 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
     assert_eq!(header(&answer, "retry-after"), "1");
     let no_lease = "the catalog has no lease from an order leader";
     expect_error(answer, 503, "no_leader", no_lease).await;
-    for path in ["/stocks", "/stocks/nope", "/query?stock_name=GameStart", "/readyz"] {
+    for path in ["/stocks", "/stocks?limit=1", "/stocks/nope", "/query?stock_name=GameStart", "/readyz"] {
         expect_error(catalog.get(path).await, 503, "no_leader", no_lease).await;
     }
     let stale = catalog.get("/stocks/GameStart?consistency=stale").await;
@@ -358,5 +363,71 @@ async fn with_tokens_only_an_admin_changes_stocks_at_the_catalog() {
     }
     assert_eq!(with("admin").await.status(), 200);
     assert_eq!(quantity(&catalog, "/stocks/BoarCo").await, 15, "only one request was applied");
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_leader_or_a_stop() {
+    let cluster = Cluster::start().await;
+    let leader = &cluster.leader;
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_listed().await;
+    let url = format!("{}/admin/stocks", catalog.url);
+    let restock = async || {
+        let change = json!({"name": "BoarCo", "action": "restock", "quantity": 5});
+        Caller::new().http().post(&url).json(&change).send().await.unwrap()
+    };
+    for (hangs_up, refusal) in [(true, ApiError::upgrading()), (false, ApiError::new(ErrorKind::Internal, "a bug"))] {
+        leader.hangs_up.store(hangs_up, Ordering::SeqCst);
+        leader.answers.lock().push_back(Err(refusal.clone()));
+        let error = expect_error(restock().await, refusal.code, refusal.kind.as_str(), &refusal.message).await;
+        assert_eq!(error["outcome"], "unknown", "{error}");
+    }
+
+    // These are more answers than the catalog can use up before its deadline.
+    let lost = ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown);
+    leader.answers.lock().extend(vec![Err(lost); 1_000]);
+    let stop = async {
+        eventually("the first attempt", || async { (leader.answers.lock().len() < 1_000).then_some(()) }).await;
+        catalog.stop().await;
+    };
+    let (response, ()) = tokio::join!(restock(), stop);
+    let error = expect_error(response, 504, "outcome_unknown", "retry with the same idempotency key").await;
+    assert_eq!(error["outcome"], "unknown");
+}
+
+#[tokio::test]
+async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
+    use Identity::{Catalog, Frontend, Operator, Replica};
+    let processes = [Frontend, Catalog, Replica(3), Operator];
+    let folder = tempfile::tempdir().unwrap();
+    certificates::write(folder.path(), processes).unwrap();
+    let file = |name: &str| folder.path().join(name).display().to_string();
+    let mut cluster = Cluster::start().await;
+    cluster.config.tls = Some(TlsConfig {
+        authority: file("authority.pem"),
+        certificate: file("{process}.pem"),
+        key: file("{process}.key"),
+        public_certificate: None,
+        public_key: None,
+    });
+    let data = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(data.path()).await;
+    let url = catalog.url.replace("http:", "https:");
+    for process in processes {
+        let caller = Tls::load(cluster.config.tls.as_ref(), process).unwrap().caller();
+        let link = caller.http().get(format!("{url}/link"));
+        let change = caller.http().post(format!("{url}/admin/stocks")).json(&json!({}));
+        // The handlers refuse too: the fake leader has no TLS, and the change is empty.
+        for (request, permitted, status) in [(link, Frontend, 503), (change, Operator, 400)] {
+            let response = request.send().await.unwrap();
+            if process == permitted {
+                assert_eq!(response.status(), status, "{process}");
+            } else {
+                expect_error(response, 403, "forbidden", &format!("certificate of {process} does not permit")).await;
+            }
+        }
+    }
     catalog.stop().await;
 }

@@ -83,6 +83,8 @@ pub(crate) struct FakeLeader {
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
     /// The answers to the next requests with listing changes, which are then not executed.
     pub(crate) answers: Mutex<VecDeque<Result<Submitted, ApiError>>>,
+    /// Closes the link instead of answering the next request with listing changes.
+    pub(crate) hangs_up: AtomicBool,
     /// The newest connection of the catalog, and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
@@ -190,6 +192,7 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
     Arc::clone(&leader).spawn(async move {
         while let Some((message, _)) = link.receive().await {
             match message {
+                ToReplica::Submit(..) if leader.hangs_up.swap(false, Ordering::SeqCst) => return,
                 ToReplica::Submit(operations, caller) => {
                     let prepared = leader.answers.lock().pop_front();
                     let answer = match prepared {
@@ -304,6 +307,7 @@ impl Cluster {
             committed: AtomicU64::new(0),
             listed: Mutex::default(),
             answers: Mutex::default(),
+            hangs_up: AtomicBool::new(false),
             catalog: tokio::sync::Mutex::default(),
         });
         let routes =

@@ -36,3 +36,56 @@ fn is_visible(item: &Value, sender: &Sender) -> bool {
         has("voters") || has("change") || sender.sees_all()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::{Router, http::HeaderMap, routing::get};
+    use bazaar_protocol::config::AuthConfig;
+    use bazaar_server::{
+        Auth, HttpLimits,
+        security::auth::tokens::{Permission, hash},
+        serve,
+    };
+    use serde_json::json;
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sender_sees_only_the_items_that_cannot_belong_to_another_account() {
+        let items = json!([
+            {"text": "alice buys", "side": "buy", "account": "alice"},
+            {"text": "bob buys", "side": "buy", "account": "bob"},
+            {"text": "nobody buys", "side": "buy"},
+            {"text": "alice holds", "lines": [], "account": "alice"},
+            {"text": "bob holds", "lines": [], "account": "bob"},
+            {"text": "confirm", "id": 1, "lines": 20},
+            {"text": "return", "number": 1},
+            {"text": "restock", "change": {}},
+        ]);
+        let page = json!({"data": [{"index": 5, "term": 1, "committed": true, "kind": "mixed", "items": items}]});
+        let routes = Router::new().route("/admin/log", get(async move || axum::Json(page)));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = listener.local_addr().unwrap().to_string();
+        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let token = format!("[[token]]\nname = 'a'\nhash = '{}'\nscopes = ['read']\naccount = 'alice'", hash("a"));
+        std::fs::write(&file, token).unwrap();
+        let config = AuthConfig { tokens: file.path().display().to_string(), anonymous_reads: true };
+        let headers = HeaderMap::from_iter([(axum::http::header::AUTHORIZATION, "Bearer a".parse().unwrap())]);
+        let alice = Auth::load(Some(&config)).unwrap().check(&headers, Permission::Read).unwrap();
+
+        let caller = Caller::new();
+        // A busy machine can miss the time limit of an attempt.
+        let seen_by = async |sender| {
+            let attempt = async || fetch(&caller, &admin, 5, &sender).await.ok();
+            let entry = bazaar_test_support::wait_until("the entry arrives", attempt).await.unwrap();
+            Vec::from_iter(entry.items.iter().map(|item| item["text"].as_str().unwrap().to_owned()))
+        };
+        assert_eq!(seen_by(alice).await, ["alice buys", "alice holds", "restock"]);
+        assert_eq!(seen_by(Sender::Anonymous).await, ["nobody buys", "restock"]);
+        assert_eq!(seen_by(Sender::Unrestricted).await.len(), 8);
+    }
+}

@@ -1,5 +1,6 @@
 //! Every refusal of every form of a trade says `not_applied` only if the request cannot be a retry.
 
+use bazaar_test_support::wait_until;
 use futures::future::join_all;
 use reqwest::RequestBuilder;
 
@@ -121,4 +122,34 @@ async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
     bazaar.shared.world().lost_answers = usize::MAX;
     let answer = bazaar.post("/orders", TRADE).await;
     answer.assert_error(504, "outcome_unknown", &format!("(Idempotency-Key: {})", answer.header("idempotency-key")));
+}
+
+/// The frontend has generated the key, so only its own retry shows that the trade has happened.
+#[tokio::test]
+async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
+    let bazaar = bazaar_with("").await;
+    bazaar.shared.world().lost_answers = 1;
+    bazaar.shared.world().before_read = |world, _| world.orders.clear();
+    let answer = bazaar.post("/orders", TRADE).await;
+    answer.assert_error(500, "internal", "the leader does not return an accepted order");
+    assert_eq!(answer.json()["error"]["outcome"], "unknown");
+}
+
+/// A client takes a 503 to mean that its write had no effect.
+#[tokio::test]
+async fn an_accepted_write_does_not_fail_with_the_503_of_the_read_after_it() {
+    let bazaar = bazaar_with("").await;
+    assert_eq!(bazaar.post_keyed("k", TRADE).await.status, 200);
+    let impatient = bazaar.impatient_frontend().await;
+    // The fake leader now refuses reads, but still repeats the stored result of a key for a return.
+    bazaar.shared.world().is_overloaded = true;
+    // On a busy machine, the write itself can miss the deadline.
+    let attempt = async || {
+        bazaar.shared.world().operations.clear();
+        let answer = send(impatient.post_to("/orders/1/returns").header("idempotency-key", "k")).await;
+        let is_late = bazaar.shared.world().operations.is_empty() || answer.text.contains("outcome of the trade");
+        (!is_late).then_some(answer)
+    };
+    let answer = wait_until("the leader answers the write in time", attempt).await.unwrap();
+    answer.assert_error(504, "outcome_unknown", "order 1 was accepted, but cannot be read");
 }

@@ -387,3 +387,22 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
     }
     by_key().await.assert_error(404, "key_not_found", "key not found");
 }
+
+#[tokio::test]
+async fn events_name_another_token_only_to_a_sender_that_sees_all_accounts() {
+    let (bazaar, _folder) = with_tokens("").await;
+    let trade = bazaar.post_to("/orders").bearer_auth("alice-trades").body(line(""));
+    assert_eq!(send(trade).await.status, 200);
+    for (token, sees_name) in [("reader", true), ("alice-reads", false), ("alice-trades", true)] {
+        for path in ["/events", "/events/stream?after=0"] {
+            let request = bazaar.client.get(format!("http://{}{path}", bazaar.public)).bearer_auth(token);
+            let mut response = request.timeout(bazaar_test_support::wait::WAIT_MAX).send().await.unwrap();
+            // Both the page and the event end with a line break.
+            let mut text = String::new();
+            while !(text.contains("GameStart") && text.ends_with('\n')) {
+                text += &String::from_utf8_lossy(&response.chunk().await.unwrap().expect("the event arrives"));
+            }
+            assert_eq!(text.contains("alice-trades"), sees_name, "{path} for {token}: {text}");
+        }
+    }
+}

@@ -128,6 +128,7 @@ async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
     for (path, status) in [
         ("/orders/1", 421),
         ("/orders?after=1", 421),
+        ("/events?after=1", 421),
         ("/orders?order_no=1", 421),
         ("/order?order_number=1", 421),
         ("/orders/by-key/k", 200),
@@ -144,4 +145,38 @@ async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
         let own = get("restored-1").await;
         assert_eq!((own.status, own.header("x-cluster-id")), (200, "restored-1"), "{path}");
     }
+}
+
+#[tokio::test]
+async fn an_old_version_is_noticed_behind_a_trade_without_one() {
+    let bazaar = bazaar().await.restore(0).await;
+    let orders = json!({"orders": [
+        {"key": "plain", "name": "BoarCo", "type": "buy", "quantity": 1},
+        {"key": "versioned", "name": "GameStart", "type": "buy", "quantity": 1, "stock_version": 1},
+    ]});
+    let answer = send(bazaar.post_to("/orders/batch").json(&orders)).await.json();
+    assert_eq!(answer["data"][0]["transaction_number"], 1, "{answer}");
+    assert!(answer["data"][1]["error"]["message"].as_str().is_some_and(|text| text.contains(RESTORED)), "{answer}");
+}
+
+/// The same number may now belong to the order of another customer.
+#[tokio::test]
+async fn an_order_number_of_another_cluster_is_returned_only_if_that_repeats_a_result_from_the_backup() {
+    let bazaar = bazaar().await;
+    // The fake leader repeats the stored result of a key for any operation.
+    bazaar.post_keyed("kept", TRADE).await;
+    let bazaar = bazaar.restore(1).await;
+    let give_back = async |key: &str, cluster: &str| {
+        bazaar.shared.world().operations.clear();
+        let request = bazaar.post_to("/orders/1/returns").header("idempotency-key", key);
+        let answer = send(request.header("x-cluster-id", cluster)).await;
+        (answer, !bazaar.shared.world().operations.is_empty())
+    };
+    let (refused, is_sent) = give_back("new", "bazaar-1").await;
+    refused.assert_error(421, "wrong_cluster", "the order number belongs to another cluster");
+    assert!(!is_sent);
+    let (repeated, _) = give_back("kept", "bazaar-1").await;
+    assert_eq!((repeated.status, repeated.header("idempotency-replayed")), (200, "true"), "{}", repeated.text);
+    let (answer, is_sent) = give_back("new", "restored-1").await;
+    assert!(is_sent, "{}", answer.text);
 }

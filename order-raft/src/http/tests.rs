@@ -207,3 +207,58 @@ async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_c
     let named = caller.post(&url).header(headers::CLUSTER_ID, CLUSTER).json(&json!({"orders": [versioned, plain]}));
     assert_eq!(numbers(&named.send().await.unwrap().json().await.unwrap(), "transaction_number"), [1, 2]);
 }
+
+/// Checks that `request` fails with this kind and a message that contains `reason`. Returns the outcome.
+async fn refused(request: reqwest::RequestBuilder, kind: ErrorKind, reason: &str) -> Value {
+    let text = in_time(request.send()).await.unwrap().text().await.unwrap();
+    let mut error = serde_json::from_str::<Value>(&text).unwrap_or_default()["error"].take();
+    assert!(error["kind"] == kind.as_str() && text.contains(reason), "expected \"{reason}\", got {text:.300}");
+    error["outcome"].take()
+}
+
+/// After a restore, the new cluster has the addresses of the old one. A trade may have succeeded there.
+#[tokio::test]
+async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_about_their_keys() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let caller = Caller::new();
+    let post = |body: Value| caller.post(url(&cluster, "/orders")).json(&body);
+    let one = || post(json!({"name": "A", "type": "buy", "quantity": 1})).header(headers::IDEMPOTENCY_KEY, "k");
+    let batch = post(json!({"orders": [{"key": "k", "name": "A", "type": "buy", "quantity": 1}]}));
+    let read = |path| caller.get(url(&cluster, path));
+    let unknown = json!("unknown");
+    for (request, outcome) in
+        [(one(), &unknown), (batch, &unknown), (read("/orders"), &Value::Null), (read("/orders/1"), &Value::Null)]
+    {
+        let request = request.header(headers::CLUSTER_ID, "old");
+        assert_eq!(&refused(request, ErrorKind::WrongCluster, "the request is for cluster old").await, outcome);
+    }
+    for tag in ["\"1\"", "\"1@old\""] {
+        let request = one().header("if-match", tag);
+        assert_eq!(refused(request, ErrorKind::WrongCluster, "version does not name cluster").await, unknown);
+    }
+    assert_eq!(cluster.state.totals().orders, 0);
+    let own = one().header(headers::CLUSTER_ID, CLUSTER).header("if-match", format!("\"1@{CLUSTER}\""));
+    assert_eq!(own.send().await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_member_joins_no_other_cluster() {
+    let cluster = Cluster::start(0).await;
+    let join = |id: &str| Caller::new().post(url(&cluster, "/admin/join")).json(&json!({"cluster_id": id}));
+    refused(join("other"), ErrorKind::WrongCluster, &format!("replica {LEADER} belongs to cluster {CLUSTER}")).await;
+    assert_eq!(join(CLUSTER).send().await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its_log() {
+    let cluster = Cluster::start(0).await;
+    let applied = cluster.state.applied_index();
+    let ask = |cluster_id: &str, through| {
+        let request = StateRequest { cluster_id: cluster_id.into(), through, bytes_max: u64::MAX };
+        Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request)
+    };
+    refused(ask("other", applied), ErrorKind::WrongCluster, &format!("it belongs to cluster {CLUSTER}")).await;
+    refused(ask(CLUSTER, applied + 1), ErrorKind::Overloaded, "its state is too old").await;
+    assert_eq!(ask(CLUSTER, applied).send().await.unwrap().status(), 200);
+}

@@ -116,3 +116,29 @@ async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
     // stays.
     matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::{Cluster, in_time};
+
+    #[tokio::test]
+    async fn a_damaged_replica_counts_on_no_voter_that_lags_or_leaves_too() {
+        let cluster = Cluster::start(2).await;
+        // The fake followers have applied nothing.
+        let leave = async |applied| prepare(&cluster.node, Part::Log, applied).await.map_err(|error| error.to_string());
+        // An attempt also fails if a follower answers late.
+        in_time(async {
+            while leave(0).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        assert!(cluster.node.condition.is_leaving.load(Ordering::SeqCst));
+
+        let waits = Err("the repair waits until the other replicas are a quorum without it".to_owned());
+        assert_eq!(leave(1).await, waits);
+        cluster.condition_of(1).is_leaving.store(true, Ordering::SeqCst);
+        assert_eq!(leave(0).await, waits);
+    }
+}

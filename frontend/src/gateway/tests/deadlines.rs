@@ -176,3 +176,17 @@ proptest! {
         }
     }
 }
+
+/// `NoSpace` is not stored under the key, so it must not reach the client as the result of a trade.
+#[test]
+fn a_batch_is_refused_if_any_of_its_trades_finds_no_space() {
+    for position in 0..=2 {
+        let mut harness = Harness::with_leader();
+        let id = harness.submit(vec![Work::Trades(["a", "b", "c"].map(trade).into())])[0];
+        let mut decisions = vec![Decision::Replayed(Outcome::Accepted { number: 1, stock_version: 2 }); 2];
+        decisions.insert(position, Decision::NoSpace);
+        let (call, ..) = harness.calls.remove(0);
+        harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(decisions) }));
+        assert_eq!(harness.error_of(id).kind, ErrorKind::NoSpace);
+    }
+}

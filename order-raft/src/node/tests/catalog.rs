@@ -61,3 +61,22 @@ async fn the_catalog_releases_nothing_while_a_second_one_is_running() {
         catalog.confirm(index);
     }
 }
+
+/// The leader handles the catalog's messages in order, so a grant would arrive before the next batch.
+#[tokio::test]
+async fn the_catalog_gets_no_lease_while_a_second_one_is_running() {
+    let cluster = Cluster::start(0).await;
+    let mut catalog = FakeCatalog::connect(&cluster, 1, cluster.state.applied_index()).await.unwrap();
+    let renew = CatalogToReplica::Renew { asked_at: Duration::ZERO };
+    catalog.link.send(&renew, None);
+    let (granted, _) = in_time(catalog.link.receive()).await.unwrap();
+    assert!(matches!(granted, ReplicaToCatalog::Granted { .. }), "{granted:?}");
+
+    assert!(FakeCatalog::connect(&cluster, 2, 0).await.is_err());
+    for key in 1..=3 {
+        let index = cluster.write(vec![buy(key)]).await.log_index;
+        assert_eq!(catalog.next_batch().await.through, index);
+        catalog.link.send(&renew, None);
+        catalog.confirm(index);
+    }
+}

@@ -3,6 +3,8 @@
 //! The leases last an hour here, so the leader is still waiting for those of earlier leaders when a test ends. An entry
 //! is therefore released only when the test reports it as exposed, as the catalog would.
 
+mod access;
+mod admission;
 mod catalog;
 mod limits;
 mod quorum;
@@ -219,6 +221,11 @@ impl Cluster {
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000_000);
         cluster.release(cluster.write(vec![Listing { change, ..listing("A", 0) }.into()]).await.log_index);
         cluster
+    }
+
+    /// What the follower with this index, from 0, tells the leader about itself.
+    pub(super) fn condition_of(&self, follower: usize) -> &Condition {
+        &self.followers[follower].condition
     }
 
     /// Releases the entries up to `index`.

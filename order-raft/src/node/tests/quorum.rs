@@ -241,3 +241,26 @@ async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
         assert_eq!((node.lacks_space(), node.is_exhausted()), (lacks_space, is_exhausted), "{own:?}, {others:?}");
     }
 }
+
+/// The next leader waits only for what the followers have promised (lease rules R1 and R4).
+#[tokio::test]
+async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
+    let cluster = Cluster::start(4).await;
+    let node = &cluster.node;
+    let (term, clock) = (node.status().term, node.peers.clock);
+    for follower in &cluster.followers {
+        assert!(node.answers_within(WAIT_MAX, follower.id).await);
+    }
+    let (loyal, silent) = cluster.followers.split_first().unwrap();
+    silent.iter().for_each(|follower| follower.answer(Answers::Nothing));
+    // From now on, only the leader and one follower promise more. The longer this takes, the greater the difference.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert!(node.answers_within(WAIT_MAX, loyal.id).await);
+
+    let acknowledged = |follower: &Follower, term| node.peers.get(follower.id).state().acknowledged(term);
+    let promised = silent.iter().map(|follower| acknowledged(follower, term).unwrap().lease_end).max().unwrap();
+    let now = clock.now();
+    let granted = node.grant(now).map_or(Duration::ZERO, |grant| grant.duration);
+    assert!(granted <= clock.at(promised).since(now), "{granted:?} is more than was promised");
+    assert!(acknowledged(loyal, term + 1).is_none(), "a promise counts in a later term");
+}

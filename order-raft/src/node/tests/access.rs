@@ -1,0 +1,149 @@
+//! Which certificates and tokens open which routes.
+
+use std::fs;
+
+use bazaar_protocol::config::{AuthConfig, TlsConfig};
+use bazaar_server::{
+    CallError,
+    link::Dialer,
+    security::{
+        auth::tokens::hash,
+        tls::{
+            Connector,
+            Identity::{self as Process, Catalog, Frontend, Monitor, Operator, Replica},
+        },
+    },
+};
+use bazaar_test_support::certificates;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::*;
+use crate::network::messages::{LinkKind, PeerHello};
+
+const PROCESSES: [Process; 5] = [Frontend, Catalog, Replica(1), Operator, Monitor];
+const CHANGES: &[&str] =
+    &["POST /admin/snapshot", "POST /admin/transfer", "POST /admin/members", "POST /admin/bootstrap"];
+const RULES: [(&[&str], &[Process]); 9] = [
+    (&["GET /orders", "GET /orders/1"], &[Frontend, Operator]),
+    (&["POST /orders"], &[Frontend]),
+    (&["GET /link"], &[Frontend, Catalog]),
+    (&["GET /link/catalog"], &[Catalog]),
+    (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator]),
+    (&["GET /admin/inventory", "GET /admin/audit", "GET /admin/backup"], &[Operator]),
+    (&["GET /admin/members", "GET /admin/bootstrap"], &[Operator]),
+    (CHANGES, &[Operator]),
+    (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], &[Replica(1)]),
+];
+
+/// A second service listener and admin listener of a leader, with TLS and tokens. Each token is named after its scope.
+struct Guarded {
+    service: SocketAddr,
+    admin: SocketAddr,
+    tls: TlsConfig,
+    _folder: TempDir,
+    _cluster: Cluster,
+}
+
+impl Guarded {
+    async fn start() -> Self {
+        let cluster = Cluster::start(0).await;
+        cluster.release(u64::MAX);
+        let folder = TempDir::new().unwrap();
+        let file = |name: &str| folder.path().join(name).display().to_string();
+        certificates::write(folder.path(), PROCESSES.into_iter().chain([Replica(LEADER)])).unwrap();
+        let config = TlsConfig {
+            authority: file("authority.pem"),
+            certificate: file("{process}.pem"),
+            key: file("{process}.key"),
+            public_certificate: None,
+            public_key: None,
+        };
+        let tls = Tls::load(Some(&config), Replica(LEADER)).unwrap();
+        let entry = |scope| format!("[[token]]\nname = {scope:?}\nhash = {:?}\nscopes = [{scope:?}]\n", hash(scope));
+        fs::write(file("tokens.toml"), ["read", "trade", "manage", "admin"].map(entry).concat()).unwrap();
+        let auth = Auth::load(Some(&AuthConfig { tokens: file("tokens.toml"), anonymous_reads: true })).unwrap();
+
+        let node = &cluster.node;
+        let shown = Admin {
+            node: Arc::clone(node),
+            state: Arc::clone(&node.state),
+            log: node.log.clone(),
+            gate: Arc::clone(&node.gate),
+            events: Arc::clone(&node.events),
+            data: node.data.clone(),
+        };
+        let start = async |routes| {
+            let listener = listen().await;
+            let address = listener.local_addr().unwrap();
+            tokio::spawn(serve(tls.internal(listener), routes, HttpLimits::default(), CancellationToken::new()));
+            address
+        };
+        let service = start(service::routes(Arc::clone(node), &tls, CancellationToken::new())).await;
+        let admin = start(admin::routes(shown, &tls, &auth)).await;
+        Self { service, admin, tls: config, _folder: folder, _cluster: cluster }
+    }
+
+    fn client(&self, process: Process) -> Caller {
+        Tls::load(Some(&self.tls), process).unwrap().caller()
+    }
+
+    /// Sends a request without a body. Returns the message if it is refused because of its sender.
+    async fn refusal(&self, client: &Caller, route: &str, token: Option<&str>) -> Option<String> {
+        let (method, path) = route.split_once(' ').unwrap();
+        let address = if path.starts_with("/admin") { self.admin } else { self.service };
+        let request = client.http().request(method.parse().unwrap(), format!("https://{address}{path}"));
+        let request = token.into_iter().fold(request, reqwest::RequestBuilder::bearer_auth);
+        let response = in_time(request.send()).await.unwrap();
+        if ![401, 403].contains(&response.status().as_u16()) {
+            return None;
+        }
+        Some(response.json::<Value>().await.unwrap()["error"]["message"].as_str().unwrap().to_owned())
+    }
+}
+
+#[tokio::test]
+async fn each_route_is_open_to_exactly_the_processes_that_need_it() {
+    let guarded = Guarded::start().await;
+    for process in PROCESSES {
+        let client = guarded.client(process);
+        let why = if process == Monitor { "permits only GET /metrics" } else { "does not permit this request" };
+        for (routes, permitted) in RULES {
+            let expected = (!permitted.contains(&process)).then(|| format!("the certificate of {process} {why}"));
+            for route in routes {
+                assert_eq!(guarded.refusal(&client, route, Some("admin")).await, expected, "{route} from {process}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
+    let guarded = Guarded::start().await;
+    let client = guarded.client(Operator);
+    for route in CHANGES {
+        let refusal = async |token| guarded.refusal(&client, route, token).await.unwrap_or_default();
+        assert!(refusal(None).await.starts_with("missing token"), "{route}");
+        for token in ["read", "trade", "manage"] {
+            assert_eq!(refusal(Some(token)).await, format!("the token '{token}' lacks the scope 'admin'"), "{route}");
+        }
+        assert_eq!(refusal(Some("admin")).await, "", "{route}");
+    }
+}
+
+/// A certificate proves only the process that opens the link, and Raft trusts the id in the greeting.
+#[tokio::test]
+async fn no_process_opens_a_link_in_the_name_of_another_replica() {
+    let cluster = Cluster::start(0).await;
+    let address = cluster.config.replica(LEADER).unwrap().peers.to_string();
+    let dial = async |process| {
+        let hello = PeerHello { from: RaftId::initial(2), to: cluster.node.raft_id, kind: LinkKind::Control };
+        let mut dialer = Dialer::new(Connector::default(), process, Replica(LEADER), address.clone());
+        dialer.dial(hello, Some(CLUSTER)).await.map(drop)
+    };
+    for process in [Replica(1), Frontend, Catalog] {
+        let Err(CallError::Api(error)) = dial(process).await else { panic!("{process} is not refused") };
+        assert_eq!((error.kind, error.message), (ErrorKind::Forbidden, format!("{process} is not replica 2")));
+    }
+    dial(Replica(2)).await.unwrap();
+}

@@ -1,0 +1,114 @@
+//! When a leader turns requests away, and what it then says about their outcome.
+
+use std::{future::poll_fn, pin::pin, task::Poll};
+
+use bazaar_protocol::{internal::ClientHello, query::OrderByNumber};
+use bazaar_server::{
+    link::Dialer,
+    security::tls::{self, Connector},
+};
+use bazaar_shop::operation::NewBasket;
+
+use super::*;
+use crate::state_machine::tests::key;
+
+/// The state machine assumes valid operations, so an invalid one in the log could stop every replica.
+#[tokio::test]
+async fn one_invalid_operation_keeps_the_whole_call_out_of_the_log() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let empty = Operation::Basket(NewBasket {
+        key: key("empty"),
+        lines: Vec::new(),
+        account: None,
+        is_account_implied: false,
+        reference: None,
+        hold_seconds: None,
+    });
+    let refusal = ApiError::from(empty.validate().unwrap_err()).with_outcome(CommitStatus::NotApplied);
+    let before = cluster.node.log.bounds();
+    for position in 0..=2 {
+        let mut operations = vec![buy(1), buy(2)];
+        operations.insert(position, empty.clone());
+        assert_eq!(in_time(cluster.node.submit(operations)).await, Err(refusal.clone()), "at {position}");
+    }
+    assert_eq!(cluster.node.log.bounds(), before);
+}
+
+#[tokio::test]
+async fn a_leader_that_hands_over_gives_no_trade_read_lease_or_backup_until_it_has_given_up() {
+    let cluster = Cluster::start(2).await;
+    let node = &cluster.node;
+    cluster.release(u64::MAX);
+    let successor = &cluster.followers[0];
+    cluster.wait_for_catch_up(successor.id).await;
+    successor.answer(Answers::Heartbeats);
+    cluster.write(vec![buy(1)]).await;
+    // The transfer waits for the successor to store that entry. It is not polled any further, so it never times out.
+    // An attempt ends early only if the successor has answered late.
+    let transfer = in_time(async {
+        loop {
+            let mut attempt = Box::pin(node.hand_over_to(successor.id, "a test"));
+            let has_begun = poll_fn(|context| match attempt.as_mut().poll(context) {
+                Poll::Pending if node.handover.successor().is_none() => Poll::Pending,
+                polled => Poll::Ready(polled.is_pending()),
+            });
+            if has_begun.await {
+                return Some(attempt);
+            }
+        }
+    })
+    .await;
+
+    let text = "the leader is transferring its leadership to replica 1; try again";
+    let refusal = ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(1));
+    assert_eq!(node.query(OrderByNumber(1)).await, Err(refusal.clone()));
+    assert_eq!(node.submit(vec![buy(2)]).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
+    assert_eq!(node.grant(node.peers.clock.now()), None);
+    let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
+    let backup = Caller::new().get(url).send().await.unwrap();
+    assert_eq!(backup.status(), 503);
+    assert!(backup.text().await.unwrap().contains(text));
+
+    drop(transfer);
+    assert_eq!(order_numbers(&in_time(node.submit(vec![buy(3)])).await.unwrap().decisions), [2]);
+}
+
+/// Replicas that are started from their old directories after a restore would sell the same units a second time.
+#[tokio::test]
+async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let address = cluster.config.replica(LEADER).unwrap().service.to_string();
+    let admit_after_call = async |named: &str| loop {
+        let (from, to) = (tls::Identity::Catalog, tls::Identity::Replica(LEADER));
+        let mut dialer = Dialer::new(Connector::default(), from, to, address.clone());
+        assert!(dialer.dial(ClientHello { wants_status: false }, Some(named)).await.is_err());
+        let admitted = node.admit().map(drop);
+        // The call is soon forgotten, so a stall of the machine needs another one.
+        if node.witnesses.expected().as_deref() == Some(named) {
+            return admitted;
+        }
+    };
+    for earlier in ["bazaar-1", "restored-a"] {
+        assert_eq!(in_time(admit_after_call(earlier)).await, Ok(()), "{earlier}");
+    }
+    let text = format!("the replicas lack the data of the catalog's cluster restored-z; {LOST_CLUSTER_ADVICE}");
+    let refusal = ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied);
+    assert_eq!(in_time(admit_after_call("restored-z")).await, Err(refusal));
+}
+
+#[tokio::test]
+async fn a_trade_that_waits_when_the_replica_stops_has_an_unknown_outcome() {
+    let cluster = Cluster::start(0).await;
+    let node = Arc::clone(&cluster.node);
+    let mut traded = pin!(node.submit(vec![buy(1)]));
+    tokio::select! {
+        early = &mut traded => panic!("the response did not wait for its release: {early:?}"),
+        () = wait_until("the trade is applied", || cluster.state.totals().orders == 1) => {}
+    }
+    drop(cluster);
+    let error = in_time(traded).await.unwrap_err();
+    assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
+    assert!(error.message.contains("the replica is stopping"), "{error}");
+}
