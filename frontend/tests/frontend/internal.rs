@@ -1,7 +1,12 @@
 //! The internal and admin listeners, the cache's lease, and the cache log.
 
-use bazaar_test_support::wait_until;
-use serde_json::json;
+use bazaar_protocol::config::TlsConfig;
+use bazaar_server::{
+    Tls,
+    security::tls::Identity::{Catalog, Frontend, Monitor, Operator, Replica},
+};
+use bazaar_test_support::{certificates, wait::WAIT_MAX, wait_until};
+use serde_json::{Value, json};
 
 use crate::fakes::{BAD_NAME, NO_PATH, bazaar, bazaar_with, send, start};
 
@@ -67,4 +72,36 @@ async fn the_cache_log_lists_the_names_after_each_change() {
     let expected = "GameStart\nBoarCo GameStart\nMenhirCo GameStart\n";
     let written = || async { std::fs::read_to_string(&path).ok().filter(|text| text == expected) };
     wait_until("the three lines are written", written).await.unwrap();
+}
+
+#[tokio::test]
+async fn with_tls_only_the_catalog_and_operators_drop_stocks_and_a_monitor_gets_only_metrics() {
+    let folder = tempfile::tempdir().unwrap();
+    let processes = [Frontend, Catalog, Replica(1), Operator, Monitor];
+    certificates::write(folder.path(), processes).unwrap();
+    let [authority, certificate, key] =
+        ["authority.pem", "{process}.pem", "{process}.key"].map(|name| folder.path().join(name).display().to_string());
+    // The fakes have no TLS, so this frontend never gets ready. These routes do not need that.
+    let bazaar =
+        start(&format!("[tls]\nauthority = {authority:?}\ncertificate = {certificate:?}\nkey = {key:?}"), 0).await;
+    let config = TlsConfig { authority, certificate, key, public_certificate: None, public_key: None };
+    for process in processes {
+        let client = Tls::load(Some(&config), process).unwrap().caller();
+        let may_drop = matches!(process, Catalog | Operator);
+        for (method, address, path, is_permitted) in [
+            ("POST", bazaar.internal, "/invalidation/GameStart", may_drop),
+            ("GET", bazaar.internal, "/rm?stock_name=GameStart", may_drop),
+            ("GET", bazaar.admin, "/openapi.json", process != Monitor),
+            ("GET", bazaar.admin, "/metrics", true),
+        ] {
+            let request = client.http().request(method.parse().unwrap(), format!("https://{address}{path}"));
+            let response = request.timeout(WAIT_MAX).send().await.unwrap();
+            assert_eq!(response.status(), if is_permitted { 200 } else { 403 }, "{path} from {process}");
+            if !is_permitted {
+                let why = if process == Monitor { "permits only GET /metrics" } else { "does not permit this request" };
+                let body: Value = response.json().await.unwrap();
+                assert_eq!(body["error"]["message"], format!("the certificate of {process} {why}"), "{path}");
+            }
+        }
+    }
 }

@@ -406,3 +406,19 @@ async fn events_name_another_token_only_to_a_sender_that_sees_all_accounts() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_key_of_a_basket_shows_nothing_once_its_token_is_bound_to_another_account() {
+    let (bazaar, _folder) = with_tokens("").await;
+    let token = "alice-trades";
+    for (id, owner) in [(1, "alice"), (2, "bob")] {
+        let mut world = bazaar.shared.world();
+        world.add_hold(token, owner, 1);
+        let key = IdempotencyKey::new(&format!("hold-{id}")).unwrap().scoped(Some(&KeyScope::new(token).unwrap()));
+        world.outcomes.insert(key, StoredOutcome { fingerprint: 0, log_index: 1, outcome: Outcome::Basket { id } });
+    }
+    let by_key =
+        |key| send(bazaar.client.get(format!("http://{}/orders/by-key/{key}", bazaar.public)).bearer_auth(token));
+    assert_eq!(by_key("hold-1").await.json()["data"]["basket"]["id"], 1);
+    by_key("hold-2").await.assert_error(404, "key_not_found", "key not found");
+}

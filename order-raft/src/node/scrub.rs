@@ -74,3 +74,38 @@ async fn scrub_state(node: &Node) -> Result<(), Fault> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        node::tests::{Cluster, buy, in_time},
+        raft::fault::FaultKind,
+        state_machine::tests::add_rows_with_late_damage,
+    };
+
+    #[tokio::test]
+    async fn a_scrub_finds_damage_in_the_log_beyond_its_first_portion() {
+        let cluster = Cluster::start(0).await;
+        let node = &cluster.node;
+        let write = async || cluster.write(vec![buy("k".repeat(200)); 500]).await.log_index;
+        while Some(write().await) < node.log.scrub(0).unwrap() {}
+        // The first portion has looked at the entry that did not fit, so damage the next one.
+        let last = write().await;
+        assert_eq!(in_time(scrub_log(node)).await, Ok(()));
+
+        node.log.damage(last);
+        in_time(scrub(node)).await;
+        let damage = node.condition.old_log_damage.get().expect("the damage is recorded");
+        assert!(damage.kind == FaultKind::Damaged && damage.message.contains(&format!("entry {last}")), "{damage}");
+    }
+
+    #[tokio::test]
+    async fn a_scrub_finds_damage_at_the_end_of_the_last_family_of_the_state() {
+        let cluster = Cluster::start(0).await;
+        add_rows_with_late_damage(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
+        in_time(scrub(&cluster.node)).await;
+        let damage = cluster.state.old_damage().expect("the damage is recorded");
+        assert!(damage.kind == FaultKind::Damaged && damage.message.contains("checksum mismatch"), "{damage}");
+    }
+}

@@ -4,6 +4,7 @@ mod counts;
 mod deadlines;
 mod sending;
 mod sizes;
+mod stopping;
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,

@@ -19,7 +19,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::*;
-use crate::network::messages::{LinkKind, PeerHello};
+use crate::{
+    network::messages::{LinkKind, PeerHello},
+    startup::{joining, run::Listeners},
+};
 
 const PROCESSES: [Process; 5] = [Frontend, Catalog, Replica(1), Operator, Monitor];
 const CHANGES: &[&str] =
@@ -36,19 +39,17 @@ const RULES: [(&[&str], &[Process]); 9] = [
     (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], &[Replica(1)]),
 ];
 
-/// A second service listener and admin listener of a leader, with TLS and tokens. Each token is named after its scope.
+/// A service listener and an admin listener with TLS and tokens. Each token is named after its scope.
 struct Guarded {
     service: SocketAddr,
     admin: SocketAddr,
     tls: TlsConfig,
     _folder: TempDir,
-    _cluster: Cluster,
+    _cluster: Option<Cluster>,
 }
 
 impl Guarded {
-    async fn start() -> Self {
-        let cluster = Cluster::start(0).await;
-        cluster.release(u64::MAX);
+    fn credentials() -> (TempDir, TlsConfig, Tls, Auth) {
         let folder = TempDir::new().unwrap();
         let file = |name: &str| folder.path().join(name).display().to_string();
         certificates::write(folder.path(), PROCESSES.into_iter().chain([Replica(LEADER)])).unwrap();
@@ -63,7 +64,27 @@ impl Guarded {
         let entry = |scope| format!("[[token]]\nname = {scope:?}\nhash = {:?}\nscopes = [{scope:?}]\n", hash(scope));
         fs::write(file("tokens.toml"), ["read", "trade", "manage", "admin"].map(entry).concat()).unwrap();
         let auth = Auth::load(Some(&AuthConfig { tokens: file("tokens.toml"), anonymous_reads: true })).unwrap();
+        (folder, config, tls, auth)
+    }
 
+    /// The listeners of a replica that waits to join a cluster.
+    async fn joining() -> Self {
+        let (folder, config, tls, auth) = Self::credentials();
+        let listeners = Listeners { service: listen().await, peers: listen().await, admin: listen().await };
+        let [service, admin] = [&listeners.service, &listeners.admin].map(|it| it.local_addr().unwrap());
+        let data = folder.path().to_owned();
+        let identity = Identity::establish(&data, LEADER, None).unwrap();
+        tokio::spawn(
+            async move { joining::wait(&listeners, &tls, &auth, identity, data, &CancellationToken::new()).await },
+        );
+        Self { service, admin, tls: config, _folder: folder, _cluster: None }
+    }
+
+    /// A second pair of listeners of a leader.
+    async fn start() -> Self {
+        let cluster = Cluster::start(0).await;
+        cluster.release(u64::MAX);
+        let (folder, config, tls, auth) = Self::credentials();
         let node = &cluster.node;
         let shown = Admin {
             node: Arc::clone(node),
@@ -81,7 +102,7 @@ impl Guarded {
         };
         let service = start(service::routes(Arc::clone(node), &tls, CancellationToken::new())).await;
         let admin = start(admin::routes(shown, &tls, &auth)).await;
-        Self { service, admin, tls: config, _folder: folder, _cluster: cluster }
+        Self { service, admin, tls: config, _folder: folder, _cluster: Some(cluster) }
     }
 
     fn client(&self, process: Process) -> Caller {
@@ -102,13 +123,11 @@ impl Guarded {
     }
 }
 
-#[tokio::test]
-async fn each_route_is_open_to_exactly_the_processes_that_need_it() {
-    let guarded = Guarded::start().await;
+async fn check_certificates(guarded: &Guarded, rules: &[(&[&str], &[Process])]) {
     for process in PROCESSES {
         let client = guarded.client(process);
         let why = if process == Monitor { "permits only GET /metrics" } else { "does not permit this request" };
-        for (routes, permitted) in RULES {
+        for &(routes, permitted) in rules {
             let expected = (!permitted.contains(&process)).then(|| format!("the certificate of {process} {why}"));
             for route in routes {
                 assert_eq!(guarded.refusal(&client, route, Some("admin")).await, expected, "{route} from {process}");
@@ -117,11 +136,9 @@ async fn each_route_is_open_to_exactly_the_processes_that_need_it() {
     }
 }
 
-#[tokio::test]
-async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
-    let guarded = Guarded::start().await;
+async fn check_tokens(guarded: &Guarded, changes: &[&str]) {
     let client = guarded.client(Operator);
-    for route in CHANGES {
+    for route in changes {
         let refusal = async |token| guarded.refusal(&client, route, token).await.unwrap_or_default();
         assert!(refusal(None).await.starts_with("missing token"), "{route}");
         for token in ["read", "trade", "manage"] {
@@ -129,6 +146,25 @@ async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
         }
         assert_eq!(refusal(Some("admin")).await, "", "{route}");
     }
+}
+
+#[tokio::test]
+async fn each_route_is_open_to_exactly_the_processes_that_need_it() {
+    check_certificates(&Guarded::start().await, &RULES).await;
+}
+
+#[tokio::test]
+async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
+    check_tokens(&Guarded::start().await, CHANGES).await;
+}
+
+/// The first cluster that asks gets such a replica for good.
+#[tokio::test]
+async fn a_new_replica_is_invited_only_by_a_replica_and_bootstrapped_only_by_an_operator_who_is_an_admin() {
+    let guarded = Guarded::joining().await;
+    let bootstrap = ["GET /admin/bootstrap", "POST /admin/bootstrap"];
+    check_certificates(&guarded, &[(&["POST /admin/join"], &[Replica(1)]), (&bootstrap, &[Operator])]).await;
+    check_tokens(&guarded, &["POST /admin/bootstrap"]).await;
 }
 
 /// A certificate proves only the process that opens the link, and Raft trusts the id in the greeting.

@@ -112,3 +112,25 @@ async fn a_trade_that_waits_when_the_replica_stops_has_an_unknown_outcome() {
     assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
     assert!(error.message.contains("the replica is stopping"), "{error}");
 }
+
+/// A hold could otherwise get a deadline that has already passed.
+#[tokio::test]
+async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    cluster.release(u64::MAX);
+    let before = node.log.bounds();
+    let arrived = Instant::now();
+    let mut traded = pin!(node.submit(vec![buy(1)]));
+    // The node keeps forgetting these old readings, because they are not from members.
+    let with_old_readings = poll_fn(|context| {
+        for replica in [1, 2] {
+            node.clock.heard(replica, bazaar_shop::Timestamp::from_millis(0), arrived);
+        }
+        traded.as_mut().poll(context)
+    });
+    let text = "the leader's clock has jumped, and no other replica has told it the time; try again";
+    let refusal = ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied);
+    assert_eq!(in_time(with_old_readings).await, Err(refusal));
+    assert_eq!(node.log.bounds(), before);
+}

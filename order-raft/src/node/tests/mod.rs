@@ -7,6 +7,7 @@ mod access;
 mod admission;
 mod catalog;
 mod limits;
+mod membership;
 mod quorum;
 mod release;
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use bazaar_protocol::{api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
 use bazaar_server::{
+    CallError,
     link::Dialer,
     security::tls::{self, Connector},
 };
@@ -12,16 +13,16 @@ use futures::poll;
 use super::*;
 use crate::network::messages::{LinkKind, PeerHello, PeerStatus};
 
-fn conflict(text: impl Into<String>) -> ApiError {
+pub(super) fn conflict(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipConflict, text)
 }
 
-fn busy(text: impl Into<String>) -> ApiError {
+pub(super) fn busy(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipBusy, text)
 }
 
 /// Repeats `attempt` while it fails only because a follower has answered late, as it may on a busy machine.
-async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
+pub(super) async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
     let is_late = |error: &ApiError| ["does not answer", "has not stored"].iter().any(|it| error.message.contains(it));
     in_time(async {
         loop {
@@ -35,16 +36,36 @@ async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>)
 }
 
 impl Cluster {
-    fn voters(&self) -> Vec<RaftId> {
+    pub(super) fn voters(&self) -> Vec<RaftId> {
         self.state.summary().position.membership.voter_ids().collect()
     }
 
-    async fn change(&self, change: MemberChange) -> Result<(), ApiError> {
+    pub(super) async fn change(&self, change: MemberChange) -> Result<(), ApiError> {
         despite_late_answers(async || self.node.change_members(change.clone()).await.map(drop)).await
     }
 
+    /// Replica 1 joins with this admin address, and begins the next term. It is heard until the result is dropped.
+    async fn follow(&self, admin: &str) -> impl Sized + use<> {
+        let node = &self.node;
+        let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
+        let member = Member { peers: next.address.to_string(), admin: admin.to_owned(), ..Member::default() };
+        in_time(node.raft.add_learner(next.id, member, false)).await.unwrap();
+        self.wait_for_catch_up(next.id).await;
+        self.change(MemberChange::Promote { id: 1 }).await.unwrap();
+        let address = self.config.replica(LEADER).unwrap().peers.to_string();
+        let mut dialer =
+            Dialer::new(Connector::default(), tls::Identity::Replica(1), tls::Identity::Replica(LEADER), address);
+        let hello = PeerHello { from: next.id, to: node.raft_id, kind: LinkKind::Control };
+        let sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
+        let vote = Vote::new_committed(node.status().term + 1, next.id);
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        in_time(node.raft.append_entries(heartbeat)).await.unwrap();
+        wait_until("the replica follows", || node.status().leader == Some(1) && node.hears_leader()).await;
+        (next, sign_of_life)
+    }
+
     /// Checks that `change` fails with exactly this error, and writes no log entry.
-    async fn refuses(&self, change: MemberChange, error: ApiError) {
+    pub(super) async fn refuses(&self, change: MemberChange, error: ApiError) {
         let before = self.node.log.bounds();
         assert_eq!(self.change(change).await, Err(error));
         assert_eq!(self.node.log.bounds(), before);
@@ -193,26 +214,48 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
     tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
 
-    // Replica 1 joins with that admin address, and begins the next term.
-    let next = Follower::start(RaftId::initial(1), listen().await, &cluster.config, &cluster.empty);
-    let member = Member { peers: next.address.to_string(), admin: admin.clone(), ..Member::default() };
-    in_time(node.raft.add_learner(next.id, member, false)).await.unwrap();
-    cluster.wait_for_catch_up(next.id).await;
-    cluster.change(MemberChange::Promote { id: 1 }).await.unwrap();
-    let address = cluster.config.replica(LEADER).unwrap().peers.to_string();
-    let mut dialer =
-        Dialer::new(Connector::default(), tls::Identity::Replica(1), tls::Identity::Replica(LEADER), address);
-    let hello = PeerHello { from: next.id, to: node.raft_id, kind: LinkKind::Control };
-    let _sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
-    let vote = Vote::new_committed(node.status().term + 1, next.id);
-    let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    in_time(node.raft.append_entries(heartbeat)).await.unwrap();
-    wait_until("the replica follows", || node.status().leader == Some(1) && node.hears_leader()).await;
+    let _leader = cluster.follow(&admin).await;
 
     assert_eq!(node.catch_up().await, Ok(()));
     answers_as.send_replace("restored");
     let text = format!("address {admin} now belongs to cluster restored");
     assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
+}
+
+/// Requests a backup that must be refused, and returns the kind and the message of the error.
+async fn refused_backup(cluster: &Cluster) -> (ErrorKind, String) {
+    let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
+    match Caller::new().get_json::<serde_json::Value>(&url, WAIT_MAX).await {
+        Err(CallError::Api(error)) => (error.kind, error.message),
+        other => panic!("the backup is not refused: {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_follower_that_never_gets_the_last_entry_of_its_leader_gives_no_backup() {
+    let cluster = Cluster::start(0).await;
+    let listener = listen().await;
+    let _leader = cluster.follow(&listener.local_addr().unwrap().to_string()).await;
+    let applied = cluster.state.applied_index();
+    let data = serde_json::json!({"data": {"cluster_id": CLUSTER, "index": applied + 1}});
+    let answer = move || std::future::ready(axum::Json(data.clone()));
+    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
+    tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+
+    let text = format!("this replica is behind, at log index {applied} of {}; use another replica", applied + 1);
+    assert_eq!(refused_backup(&cluster).await, (ErrorKind::Overloaded, text));
+}
+
+#[tokio::test]
+async fn a_leader_that_no_majority_confirms_gives_up_on_reads_and_backups() {
+    let cluster = Cluster::start(2).await;
+    cluster.release(u64::MAX);
+    cluster.followers.iter().for_each(|follower| follower.answer(Answers::Nothing));
+    let (read, backup) = tokio::join!(in_time(cluster.node.query(OrderByNumber(1))), refused_backup(&cluster));
+    let text = format!("the read was not confirmed by a quorum within {READ_TIMEOUT:?}; try again");
+    assert_eq!(read, Err(ApiError::new(ErrorKind::NoQuorum, text).with_leader(Some(LEADER))));
+    let text = "no quorum confirmed that this replica still leads; try again";
+    assert_eq!(backup, (ErrorKind::NoQuorum, text.into()));
 }
 
 #[tokio::test]

@@ -93,6 +93,25 @@ pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
     (path, state)
 }
 
+/// Adds rows for four steps of a scrub to the end of `family`, and flips a bit on the disk in the last of these steps.
+pub(crate) fn add_rows_with_late_damage(state: &ReplicatedState, family: &str) {
+    use std::os::unix::fs::FileExt;
+
+    let db = state.flush_db().unwrap();
+    // Random, so that no compression moves the rows within the file.
+    let value = Vec::from_iter((0..store::STEP_BYTES / 256).flat_map(|_| uuid::Uuid::new_v4().into_bytes()));
+    for row in 0..64 {
+        db.db().put_cf(db.family(family), [u8::MAX, row], &value).unwrap();
+    }
+    db.db().flush_cf(db.family(family)).unwrap();
+    let table = db.db().live_files().unwrap().into_iter().max_by_key(|file| file.size).unwrap();
+    let path = db.db().path().join(table.name.trim_start_matches('/'));
+    let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
+    let (mut byte, offset) = ([0], table.size as u64 / 10 * 9);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+}
+
 fn ordered(outcome: Outcome) -> Decision {
     let Outcome::Accepted { number, stock_version } = outcome else { panic!("{outcome:?}") };
     Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: Timestamp::from_millis(0) }

@@ -370,3 +370,10 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     let fault = Fault::within(&LogStore::open(&path(&folder), |_| {}).unwrap_err());
     assert_eq!(fault, Some(damaged(&path(&folder), "the file 'synced' beside it is missing").into()));
 }
+
+impl LogStore {
+    /// Makes the stored entry with this index unreadable.
+    pub(crate) fn damage(&self, index: u64) {
+        self.db.put_raw(index, &[]);
+    }
+}

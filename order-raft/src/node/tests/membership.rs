@@ -1,0 +1,131 @@
+//! Who may join the cluster, how a leader gives up its place, and when a member must stop.
+
+use bazaar_protocol::{
+    api::{BootstrapPlan, BootstrapStep, MemberChange},
+    internal::JoinRequest,
+};
+use bazaar_server::CallError;
+use serde_json::Value;
+
+use super::{
+    quorum::{busy, conflict, despite_late_answers},
+    *,
+};
+use crate::{membership::joining::join_reply, state_machine::tests::apply};
+
+#[tokio::test]
+async fn a_running_replica_accepts_only_the_bootstrap_steps_of_its_own_cluster() {
+    let cluster = Cluster::start(0).await;
+    let url = format!("http://{}/admin/bootstrap", cluster.config.replica(LEADER).unwrap().admin);
+    let caller = Caller::new();
+    for step in [BootstrapStep::Prepare, BootstrapStep::Begin] {
+        let send = async |cluster_id: &str| -> Result<Value, CallError> {
+            let plan = BootstrapPlan { cluster_id: cluster_id.into(), members: Vec::new() };
+            caller.post_json(&url, &step(plan), WAIT_MAX).await
+        };
+        assert_eq!(send(CLUSTER).await.unwrap()["data"]["cluster_id"], CLUSTER);
+        let Err(CallError::Api(error)) = send("other").await else { panic!("the step is not refused") };
+        let text = format!("replica 9 belongs to cluster {CLUSTER}");
+        assert_eq!((error.kind, error.message), (ErrorKind::WrongCluster, text));
+    }
+}
+
+#[tokio::test]
+async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belongs_to_another_cluster() {
+    let cluster = Cluster::start(0).await;
+    // The admin address of a replica 4 that belongs to the cluster `own`.
+    let replica_of = async |own: &'static str| {
+        let listener = listen().await;
+        let address = listener.local_addr().unwrap().to_string();
+        let join = move |axum::Json(request): axum::Json<JoinRequest>| {
+            std::future::ready(join_reply(4, 7, Some(own), &request))
+        };
+        let routes = axum::Router::new().route("/admin/join", axum::routing::post(join));
+        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        address
+    };
+    let (willing, foreign) = (replica_of(CLUSTER).await, replica_of("other").await);
+    let add = |id, peers: &str, admin: &str| MemberChange::Add {
+        id,
+        service: "127.0.0.1:2".into(),
+        peers: peers.into(),
+        admin: admin.into(),
+    };
+
+    let closed = "127.0.0.1:1";
+    let why = bazaar_server::connection::connect(closed).await.map(drop).unwrap_err();
+    let text =
+        format!("cannot add replica 4: the leader (replica 9) cannot connect to its peers address {closed}: {why}");
+    cluster.refuses(add(4, closed, &willing), conflict(text)).await;
+
+    let new = Follower::start(RaftId { replica: 4, incarnation: 7 }, listen().await, &cluster.config, &cluster.empty);
+    let peers = new.address.to_string();
+    let text = format!("cannot add replica 4 at {foreign}: replica 4 belongs to cluster other");
+    cluster.refuses(add(4, &peers, &foreign), conflict(text)).await;
+    let text = format!("address {willing} belongs to replica 4, not replica 5");
+    cluster.refuses(add(5, &peers, &willing), conflict(text)).await;
+
+    cluster.change(add(4, &peers, &willing)).await.unwrap();
+    cluster.wait_for_catch_up(new.id).await;
+}
+
+#[tokio::test]
+async fn a_leader_is_not_removed_unless_another_voter_has_taken_over() {
+    let cluster = Cluster::start(2).await;
+    for follower in &cluster.followers {
+        cluster.wait_for_catch_up(follower.id).await;
+    }
+    // A fake never takes over.
+    let text =
+        "cannot remove replica 9: it leads, and the leadership transfer failed: replica 2 did not take over in time";
+    cluster.refuses(MemberChange::Remove { id: LEADER }, busy(text)).await;
+    assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
+}
+
+#[tokio::test]
+async fn trades_go_on_after_a_handover_to_a_voter_that_is_silent_or_stores_nothing() {
+    let cluster = Cluster::start(4).await;
+    let node = &cluster.node;
+    cluster.release(u64::MAX);
+    let [silent, stuck] = [&cluster.followers[0], &cluster.followers[1]];
+    for (follower, answers) in [(silent, Answers::Nothing), (stuck, Answers::Heartbeats)] {
+        cluster.wait_for_catch_up(follower.id).await;
+        follower.answer(answers);
+    }
+    cluster.write(vec![buy(1)]).await;
+    let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
+
+    let transfer = in_time(node.hand_over_to(silent.id, "a test")).await;
+    assert_eq!(transfer, failed(&format!("replica 1 at {} does not answer", silent.address)));
+    let transfer = despite_late_answers(async || node.hand_over_to(stuck.id, "a test").await).await;
+    assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
+    assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
+}
+
+#[tokio::test]
+async fn a_replica_stops_only_when_its_orders_differ_from_those_of_a_majority() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let mut voters = Vec::new();
+    for id in 1..=3 {
+        let voter = Follower::start(RaftId::initial(id), listen().await, &cluster.config, &open_for_tasks());
+        let member = Member { peers: voter.address.to_string(), ..Member::default() };
+        in_time(node.raft.add_learner(voter.id, member, false)).await.unwrap();
+        cluster.wait_for_catch_up(voter.id).await;
+        cluster.change(MemberChange::Promote { id }).await.unwrap();
+        voters.push(voter);
+    }
+    let diverge = async |voter: &Follower| {
+        apply(&voter.condition.state, 1, &Command::new(vec![listing("A", 1).into(), buy(1)]));
+        let is_noticed = || node.comparisons.lock().get(&voter.id).is_some_and(|it| it.differs);
+        wait_until("the difference is noticed", is_noticed).await;
+    };
+    // Replica 3 is the last one in a round, and the verdict follows before any other task runs.
+    diverge(&voters[1]).await;
+    diverge(&voters[2]).await;
+    assert_eq!(cluster.state.fault(), None, "two of four voters are no majority");
+
+    diverge(&voters[0]).await;
+    let text = "its orders differ from those of the majority (replicas 1, 2, 3); it has 0 orders";
+    assert_eq!(in_time(cluster.state.failed()).await, Fault::new(FaultKind::Diverged, text));
+}
