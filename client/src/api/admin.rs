@@ -162,7 +162,8 @@ impl Replica {
         self.data(&self.admin, "/admin/audit", WHOLE_STATE_TIMEOUT).await
     }
 
-    /// Reads up to `limit` log entries after the index `after`, with `GET /admin/log`.
+    /// Reads up to `limit` log entries after the index `after`, with `GET /admin/log`. The replica stops after about
+    /// 1 MiB, so more entries may follow a short page.
     pub async fn log(&self, after: u64, limit: u64) -> Result<Vec<EntryView>, Failure> {
         self.data(&self.admin, &format!("/admin/log?after={after}&limit={limit}"), CONTENT_TIMEOUT).await
     }

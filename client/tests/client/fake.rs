@@ -41,6 +41,8 @@ pub(crate) struct FakeState {
     pub(crate) late_events: u64,
     /// Pages have at most this many items, whatever their limit. A frontend ends a page early too.
     pub(crate) page_items_max: Option<usize>,
+    /// Items with these numbers or ids are left out of their pages, as a filter does. So a page can be empty.
+    pub(crate) filtered: std::ops::Range<u64>,
     /// The order with this number is reported as not found.
     pub(crate) lost: Option<u64>,
     /// This many trades get 503 and do not happen.
@@ -206,8 +208,9 @@ impl FakeState {
     fn page(&self, query: &Parameters, field: &str, mut items: impl Iterator<Item = Value>) -> (Vec<Value>, Value) {
         let limit: usize = query["limit"].parse().unwrap();
         assert!((1..=PAGE_ORDERS_MAX.min(PAGE_STOCKS_MAX)).contains(&limit), "a frontend rejects the limit {limit}");
-        let page: Vec<_> = items.by_ref().take(limit.min(self.page_items_max.unwrap_or(limit))).collect();
+        let mut page: Vec<_> = items.by_ref().take(limit.min(self.page_items_max.unwrap_or(limit))).collect();
         let next = items.next().and(page.last()).map_or(Value::Null, |last| last[field].clone());
+        page.retain(|item| item[field].as_u64().is_none_or(|number| !self.filtered.contains(&number)));
         (page, next)
     }
 
@@ -451,7 +454,8 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
         let item = json!({"text": format!("{} {} {}", order.side, order.quantity, order.name), "key": order.key});
         json!({"index": order.number, "term": 5, "committed": true, "kind": "trades", "items": [item]})
     };
-    let wanted = state.orders.iter().filter(|order| order.number > after).take(limit);
+    let wanted =
+        state.orders.iter().filter(|order| order.number > after).take(limit.min(state.page_items_max.unwrap_or(limit)));
     Json(json!({"data": wanted.map(entry).collect::<Vec<_>>()}))
 }
 

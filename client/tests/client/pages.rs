@@ -78,6 +78,39 @@ async fn events_and_holds_are_listed_across_pages_and_name_the_place_to_continue
 }
 
 #[tokio::test]
+async fn lists_continue_after_an_empty_page() {
+    let fake = Fake::start().await;
+    fake.make_orders(9);
+    fake.state().holds = (1..=9).collect();
+    fake.state().page_items_max = Some(2);
+    fake.state().filtered = 2..9;
+    for (command, list, field) in [
+        ("orders", "orders", "number"),
+        ("orders --after 0", "orders", "number"),
+        ("orders --events --after 0", "events", "number"),
+        ("basket holds", "holds", "id"),
+    ] {
+        let listed = report(&fake, &format!("{command} --limit 2")).await;
+        assert_eq!(column(&listed[list], field), json!([1, 9]), "{command}");
+    }
+    assert_eq!(report(&fake, "basket holds --made-by till --cancel").await, json!({"cancelled": 2}));
+}
+
+/// A replica ends a page of its log early if the entries are large.
+#[tokio::test]
+async fn the_log_is_listed_across_short_pages() {
+    let fake = Fake::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, folder.path()).await;
+    fake.make_orders(9);
+    fake.state().page_items_max = Some(2);
+    for (flags, expected) in [("--limit 5", 5..=9), ("--limit 5 --after 1", 2..=6), ("--limit 5 --after 6", 7..=9)] {
+        let listed = report(&fake, &format!("log {flags} --config {config}")).await;
+        assert_eq!(column(&listed["entries"], "index"), Value::from_iter(expected), "{flags}");
+    }
+}
+
+#[tokio::test]
 async fn all_holds_of_a_token_are_cancelled_once() {
     let fake = Fake::start().await;
     let count = 2 * AT_ONCE + 1;

@@ -189,9 +189,16 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (replica, health) = choose(&candidates).await?;
     let last = health.last_log_index.unwrap_or(0);
-    let after = args.after.unwrap_or(last.saturating_sub(args.limit));
-    let entries = replica.log(after, args.limit).await;
-    let entries = entries.with_context(|| format!("cannot read the log of replica {}", replica.id))?;
+    let mut after = args.after.unwrap_or(last.saturating_sub(args.limit));
+    let mut entries = Vec::new();
+    // A replica ends a page early if its entries are large, so only an empty page marks the end of the log.
+    while (entries.len() as u64) < args.limit {
+        let page = replica.log(after, args.limit - entries.len() as u64).await;
+        let page = page.with_context(|| format!("cannot read the log of replica {}", replica.id))?;
+        let Some(newest) = page.last() else { break };
+        after = newest.index;
+        entries.extend(page);
+    }
     let entries = judge(context, entries).await?;
     context.printer.print(&LogReport { replica: replica.id, entries });
     Ok(())
