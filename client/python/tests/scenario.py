@@ -51,6 +51,15 @@ assert bazaar.get_order_by_key(key)["name"] == "S1"
 batch = bazaar.create_orders({"orders": [{**buy("S1", 1), "key": "b1"}, {**buy("Nobody", 1), "key": "b2"}]})
 assert ["error" in result for result in batch] == [False, True]
 assert [order["number"] for order in bazaar.list_orders(order="desc", after=1, page_size=1)] == [4, 3, 2]
+names = ["P1", "P2", "P3"]
+holds = []
+for name in names:
+    bazaar.change_stock({"action": "list", "name": name, "price": Decimal(1), "quantity": 1})
+    holds.append(bazaar.create_basket({"lines": [buy(name, 1)], "hold_seconds": 600, "account": "p"})["id"])
+assert [stock["name"] for stock in bazaar.list_stocks(prefix="P", page_size=1)] == names
+assert [position["name"] for position in bazaar.list_positions("p", page_size=1)] == names
+assert [basket["id"] for basket in bazaar.list_baskets(account="p", page_size=1)] == holds
+assert [event["changes"][0]["name"] for event in bazaar.list_events(account="p", page_size=1)] == names
 assert next(bazaar.stream_orders(3))[1]["number"] == 4
 stock = bazaar.get_stock("S1")
 assert bazaar.get_stock("S1", if_none_match=response_info(stock).etag) is None

@@ -48,6 +48,16 @@ assert.ok("number" in (await bazaar.getOrderByKey(key)));
 const batch = await bazaar.createOrders({ orders: [{ ...buy("S1", 1), key: "b1" }, { ...buy("Nobody", 1), key: "b2" }] });
 assert.deepEqual(batch.map((result) => "error" in result), [false, true]);
 assert.deepEqual((await all(bazaar.listOrders({ order: "desc", after: 1, pageSize: 1 }))).map((it) => it.number), [4, 3, 2]);
+const names = ["P1", "P2", "P3"];
+const holds = [];
+for (const name of names) {
+  await bazaar.changeStock({ action: "list", name, price: "1", quantity: 1 });
+  holds.push((await bazaar.createBasket({ lines: [buy(name, 1)], hold_seconds: 600, account: "p" })).id);
+}
+assert.deepEqual((await all(bazaar.listStocks({ prefix: "P", pageSize: 1 }))).map((it) => it.name), names);
+assert.deepEqual((await all(bazaar.listPositions("p", { pageSize: 1 }))).map((it) => it.name), names);
+assert.deepEqual((await all(bazaar.listBaskets({ account: "p", pageSize: 1 }))).map((it) => it.id), holds);
+assert.deepEqual((await all(bazaar.listEvents({ account: "p", pageSize: 1 }))).map((it) => it.changes[0]?.name), names);
 const stock = await bazaar.getStock("S1");
 assert.equal(await bazaar.getStock("S1", { ifNoneMatch: responseInfo(stock).etag }), undefined);
 const count = { action: "set", name: "S1", on_hand: 5000, since: { version: stock.version, on_hand: stock.on_hand } } as const;

@@ -55,7 +55,9 @@ async fn pages_of_orders_have_every_match_with_and_without_the_leaders_index() {
     type Matches = fn(&Order) -> bool;
     let bazaar = bazaar().await;
     bazaar.shared.world().add_history(MANY);
-    let filters: [(&str, Matches); 5] = [
+    bazaar.shared.world().add_order("BoarCo", "carol");
+    let filters: [(&str, Matches); 6] = [
+        ("name=BoarCo&account=carol", |order| order.account == AccountId::new("carol").ok()),
         ("", |_| true),
         ("name=BoarCo", |order| order.name.as_str() == "BoarCo"),
         ("account=alice", |order| is_alice(order.account.as_ref())),
@@ -77,7 +79,10 @@ async fn pages_of_orders_have_every_match_with_and_without_the_leaders_index() {
             let path = format!("/orders?order={direction}&{filter}");
             for (limit, size) in LIMITS {
                 bazaar.shared.world().has_index = true;
-                assert_eq!(walk(&bazaar, &path, limit, "number").await, full_pages(&expected, size), "{path}");
+                let pages = walk(&bazaar, &path, limit, "number").await;
+                assert_eq!(pages.concat(), expected, "{path}");
+                let has_both_filters = filter.contains("name=") && filter.contains("account=");
+                assert!(has_both_filters || pages == full_pages(&expected, size), "{path} has short pages");
                 // The frontend now filters the orders itself, so pages can be short.
                 bazaar.shared.world().has_index = false;
                 let pages = walk(&bazaar, &path, limit, "number").await;

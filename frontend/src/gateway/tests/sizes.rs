@@ -116,7 +116,7 @@ fn reads_that_do_not_fit_into_a_call_follow_in_the_next_ones() {
 }
 
 #[tokio::test]
-async fn every_trade_is_answered_if_more_arrive_at_once_than_one_step_accepts() {
+async fn every_request_is_answered_if_more_arrive_at_once_than_one_step_accepts() {
     let text = "[[replica]]\nid = 1\nservice = \"127.0.0.1:9\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     let mut config = ClusterConfig::parse(text).unwrap();
     config.frontend.trade_deadline_ms = 1;
@@ -129,5 +129,9 @@ async fn every_trade_is_answered_if_more_arrive_at_once_than_one_step_accepts() 
         let error = result.unwrap_err();
         assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)), "{error}");
         assert_eq!(error.message, "no replica has responded yet; try again");
+    }
+    let reads = join_all((0..many).map(|_| gateway.query(OrdersAfter { after: 0, limit: 1 })));
+    for result in tokio::time::timeout(WAIT_MAX, reads).await.expect("all responses in time") {
+        assert_eq!(result.unwrap_err().message, "no replica has responded yet; try again");
     }
 }

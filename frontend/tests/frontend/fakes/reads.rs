@@ -67,15 +67,18 @@ impl World {
     fn find_orders(&self, query: &FindOrders) -> FoundOrders {
         let matches = |order: &&Order| {
             (query.after < order.number && order.number < query.before)
-                && query.name.is_none_or(|name| name == order.name)
-                && query.account.matches(order.account.as_ref())
+                && query.name.map_or(query.account.matches(order.account.as_ref()), |name| name == order.name)
         };
         let mut found: Vec<&Order> = self.orders.iter().filter(matches).collect();
         if query.newest_first {
             found.reverse();
         }
-        let Page { items, more, log_index } = Page::new(found.into_iter().map(read_order), query.limit, self.log_index);
-        FoundOrders { next: items.last().map(|order| order.number).filter(|_| more), orders: items, log_index }
+        let Page { mut items, more, log_index } =
+            Page::new(found.into_iter().map(read_order), query.limit, self.log_index);
+        let next = items.last().map(|order| order.number).filter(|_| more);
+        // Like the leader, this searches a limited number of orders by one filter, so a second one shortens the page.
+        items.retain(|order| query.account.matches(order.account.as_ref()));
+        FoundOrders { next, orders: items, log_index }
     }
 
     /// How many events and orders there are.

@@ -83,7 +83,8 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     let admit_after_call = async |named: &str| loop {
         let (from, to) = (tls::Identity::Catalog, tls::Identity::Replica(LEADER));
         let mut dialer = Dialer::new(Connector::default(), from, to, address.clone());
-        assert!(dialer.dial(ClientHello { wants_status: false }, Some(named)).await.is_err());
+        let refused = dialer.dial(ClientHello { wants_status: false }, Some(named)).await.map(drop).unwrap_err();
+        assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");
         let admitted = node.admit().map(drop);
         // The call is soon forgotten, so a stall of the machine needs another one.
         if node.witnesses.expected().as_deref() == Some(named) {

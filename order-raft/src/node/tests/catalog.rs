@@ -41,6 +41,13 @@ impl<'a> FakeCatalog<'a> {
     }
 }
 
+/// Lets a second catalog try to connect, and checks that the leader refuses it.
+async fn start_second_catalog(cluster: &Cluster) {
+    let Err(CallError::Api(refused)) = FakeCatalog::connect(cluster, 2, 0).await else { panic!("not refused") };
+    assert_eq!(refused.kind, ErrorKind::Overloaded);
+    assert!(refused.message.contains("another catalog was connected"), "{refused}");
+}
+
 /// Frontends of the second catalog may still return the old quantity.
 #[tokio::test]
 async fn the_catalog_releases_nothing_while_a_second_one_is_running() {
@@ -51,9 +58,7 @@ async fn the_catalog_releases_nothing_while_a_second_one_is_running() {
     catalog.confirm(released);
     in_time(cluster.node.gate.pass(released)).await.unwrap();
 
-    let Err(CallError::Api(refused)) = FakeCatalog::connect(&cluster, 2, 0).await else { panic!("not refused") };
-    assert_eq!(refused.kind, ErrorKind::Overloaded);
-    assert!(refused.message.contains("another catalog was connected"), "{refused}");
+    start_second_catalog(&cluster).await;
     for key in [2, 3] {
         let index = cluster.write(vec![buy(key)]).await.log_index;
         assert_eq!(catalog.next_batch().await.through, index);
@@ -72,7 +77,7 @@ async fn the_catalog_gets_no_lease_while_a_second_one_is_running() {
     let (granted, _) = in_time(catalog.link.receive()).await.unwrap();
     assert!(matches!(granted, ReplicaToCatalog::Granted { .. }), "{granted:?}");
 
-    assert!(FakeCatalog::connect(&cluster, 2, 0).await.is_err());
+    start_second_catalog(&cluster).await;
     for key in 1..=3 {
         let index = cluster.write(vec![buy(key)]).await.log_index;
         assert_eq!(catalog.next_batch().await.through, index);

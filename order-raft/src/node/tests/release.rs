@@ -10,7 +10,7 @@ use bazaar_shop::{
 use futures::poll;
 
 use super::*;
-use crate::state_machine::tests::key;
+use crate::state_machine::tests::{key, shown::queries};
 
 const FIRST_ORDER: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
 
@@ -124,12 +124,15 @@ async fn a_repetition_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds
     );
 }
 
-/// The result shows no entry, so only the first of the two waits in [`Node::read`] can hold it back.
+/// Some of the results show no entry, so only the first of the two waits in [`Node::read`] can hold them back.
 #[tokio::test]
-async fn a_read_waits_for_the_release_of_all_that_was_committed_before_it() {
+async fn each_kind_of_read_waits_for_the_release_of_all_that_was_committed_before_it() {
     let cluster = Cluster::start(0).await;
-    let index = cluster.write(vec![buy("first")]).await.log_index;
-    assert_eq!(cluster.waits_for(index, cluster.node.query(OrderByNumber(2))).await, Ok(None));
+    for (number, query) in queries().into_iter().enumerate() {
+        let index = cluster.write(vec![buy(number)]).await.log_index;
+        let results = cluster.waits_for(index, cluster.node.read(std::slice::from_ref(&query))).await;
+        assert_eq!(results, Ok(vec![cluster.state.read(&query).unwrap().0]), "{query:?}");
+    }
 }
 
 /// The read index is released already, so only the second of the two waits in [`Node::read`] can hold the result back.

@@ -7,7 +7,7 @@ mod events;
 mod limits;
 mod open_holds;
 mod shop;
-mod shown;
+pub(crate) mod shown;
 mod storage;
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf};

@@ -30,7 +30,8 @@ fn kind(query: &Query) -> &'static str {
     }
 }
 
-fn queries() -> Vec<Query> {
+/// At least one query of each kind.
+pub(crate) fn queries() -> Vec<Query> {
     let limit = 100;
     let ann = || "ann".parse().ok();
     let find = FindOrders { name: None, account: None.into(), after: 0, before: u64::MAX, newest_first: false, limit };
