@@ -142,14 +142,11 @@ impl Detector {
     /// if that has changed, and may start an election. It also switches Raft's own election timer on or off.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let peers = Arc::clone(&self.peers);
-        let mut role = self.raft.server_metrics();
         // A pause of this process that goes unnoticed must be too short to look like a silent leader. So both intervals
         // are limited to a fraction of the silence after which a leader counts as lost.
         let check_every = CHECK_EVERY.min(peers.leader_silence_max / 3);
         let late = CHECK_LATE.min(peers.leader_silence_max / 4);
         let mut ticks = ticks(check_every);
-        // When this process last resumed after a pause, or else when the detector started.
-        let mut resumed_at = Instant::now();
         let watching = async {
             loop {
                 // Subscribe before the check, or a change during it would be missed.
@@ -158,18 +155,15 @@ impl Detector {
                 // Allow or forbid elections by Raft's timer first. `check_leader` may have to wait while Raft syncs a
                 // vote, and the timer could start an election meanwhile.
                 let may_time_out = self.may_time_out();
-                self.raft.runtime_config().elect(may_time_out);
+                // Setting the switch wakes Raft, so set it only when it changes.
+                if self.raft.runtime_config().is_elect_enabled() != may_time_out {
+                    self.raft.runtime_config().elect(may_time_out);
+                }
                 let lost = self.check_leader().await;
                 if *peers.lost_leader.borrow() != lost {
                     peers.lost_leader.send_replace(lost);
                 }
                 let heard_at = self.leader_heard_at();
-                // Stop Raft's timer while the leader was heard recently, to save work: the timer fires five times per
-                // heartbeat, and on a follower it only starts elections. After a pause, `reset_silence` moves
-                // `heard_at` without a real message, so only a time after `resumed_at` counts. Otherwise repeated
-                // pauses would keep both this detector and the timer from starting an election.
-                let is_timer_idle = heard_at.is_some_and(|at| at > resumed_at && at.elapsed() < peers.ack_age_max);
-                self.raft.runtime_config().tick(!is_timer_idle);
                 // Check again when the leader would count as silent, or very soon if it is lost already.
                 let deadline = match (lost, heard_at) {
                     (None, Some(at)) => at + peers.leader_silence_max,
@@ -178,7 +172,6 @@ impl Detector {
                 };
                 tokio::select! {
                     () = changed => {}
-                    Ok(()) = role.changed() => {}
                     _ = ticks.tick() => {}
                     () = sleep_until(deadline.into()) => {}
                 }
@@ -187,7 +180,6 @@ impl Detector {
                 let planned = deadline.min(began + check_every);
                 if planned.elapsed() > late {
                     peers.reset_silence();
-                    resumed_at = Instant::now();
                 }
             }
         };

@@ -24,7 +24,7 @@ pub(super) enum PeerError {
 impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {
-            // Raft pauses before it calls an unreachable peer again, but not after a network error.
+            // Raft pauses before it calls an unreachable peer again, but not after a single network error.
             PeerError::Unreachable(_) | PeerError::Failed(_) => Unreachable::new(&error).into(),
             PeerError::Closed => NetworkError::new(&error).into(),
         }

@@ -20,7 +20,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError},
     network::{RPCOption, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
     type_config::alias::SnapshotOf,
@@ -156,7 +156,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Calls one other replica. A call ends with its reply or with its link.
+/// Calls one other replica. A call ends with its reply or with its link, which closes when it stays silent. We ignore
+/// the timeout in Raft's `RPCOption`, because it is too short for distant peers and slow disks.
 pub struct PeerClient {
     network: PeerNetwork,
     target: RaftId,
@@ -214,7 +215,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         Ok(self.follower().await?.append(request).await?)
     }
 
@@ -229,41 +230,28 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // After a failure, Raft pauses by delaying the first request. The link may close and reopen during that
-            // pause, so wait for the request first, and only then take the link.
+            // In an idle cluster, the first request can take long. The link may close and reopen meanwhile, so wait
+            // for the request first, and only then take the link.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let follower = self.follower().await?;
             let results: BoxStream<'s, AppendItem> = match self.appends {
                 LinkKind::Control => stream::iter([Ok(append::heartbeat(follower, first).await?)]).boxed(),
-                LinkKind::Bulk => append::replicate(follower, first, input).await?,
+                LinkKind::Bulk => append::replicate(follower, first, input).boxed(),
             };
             Ok(results)
         })
     }
 
-    /// Asks the peer to vote for this replica. If the peer does, this also records up to which index the two logs are
-    /// equal, so that this replica need not send those entries once it leads.
+    /// Asks the peer to vote for this replica.
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let vote = request.vote;
-        let own = request.last_log_id;
         // Hold back this replica's election timer while the election makes progress.
         self.network.peers.note_voting();
         let link = self.link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
-        // Two logs that end in the same term are prefixes of the log of that term's leader (Raft paper, section 5.3).
-        // So they are equal up to the end of the shorter one. They stay equal, because the voter has synced its log
-        // along with its vote, and only a later leader can make it remove entries.
-        if response.vote_granted
-            && response.vote == vote
-            && let (Some(own), Some(other)) = (own, response.last_log_id)
-            && own.leader_id == other.leader_id
-        {
-            self.peer.state().common_log = Some((vote.leader_id.term, own.index.min(other.index)));
-        }
         Ok(response)
     }
 

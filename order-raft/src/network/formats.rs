@@ -3,14 +3,14 @@
 
 use anyhow::Result;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{
     formats::{EntryFormat, HasFormat, LogIdFormat, VoteFormat},
-    types::{Entry, RaftId, TypeConfig, Vote},
+    types::{Entry, LogId, RaftId, TypeConfig, Vote},
 };
 
 /// Log entries from the leader. Without entries, this is a heartbeat.
@@ -50,35 +50,51 @@ impl HasFormat for AppendEntriesRequest<TypeConfig> {
 /// A follower's answer to log entries or to a heartbeat.
 #[derive(Serialize, Deserialize)]
 pub enum AppendResponseFormat {
-    /// The follower has stored all entries of the request.
-    Stored,
-    /// The follower has stored the entries only up to this one.
-    StoredThrough(Option<LogIdFormat>),
+    /// The follower has stored all entries of the request, so its log matches the leader's up to this entry.
+    Stored(Option<LogIdFormat>),
     /// The follower lacks the entry that the request names as the previous one.
-    Conflict,
+    Conflict {
+        previous: LogIdFormat,
+        /// A few entries of the follower's log, including its last one. They show the leader where to continue.
+        hint: Option<Vec<LogIdFormat>>,
+    },
     /// The follower has this later vote, so the sender no longer leads.
     HigherVote(VoteFormat),
 }
 
-impl HasFormat for AppendEntriesResponse<TypeConfig> {
+impl HasFormat for AppendResult<TypeConfig> {
     type Format = AppendResponseFormat;
 
     fn to_format(&self) -> AppendResponseFormat {
         match self {
-            Self::Success => AppendResponseFormat::Stored,
-            Self::PartialSuccess(last) => AppendResponseFormat::StoredThrough(last.to_format()),
-            Self::Conflict => AppendResponseFormat::Conflict,
-            Self::HigherVote(vote) => AppendResponseFormat::HigherVote(vote.to_format()),
+            Ok(matched) => AppendResponseFormat::Stored(matched.to_format()),
+            Err(AppendError::Conflict { log_id, hint }) => {
+                AppendResponseFormat::Conflict { previous: log_id.to_format(), hint: hint.to_format() }
+            }
+            Err(AppendError::HigherVote(vote)) => AppendResponseFormat::HigherVote(vote.to_format()),
         }
     }
 
     fn from_format(format: AppendResponseFormat) -> Result<Self> {
         Ok(match format {
-            AppendResponseFormat::Stored => Self::Success,
-            AppendResponseFormat::StoredThrough(last) => Self::PartialSuccess(Option::from_format(last)?),
-            AppendResponseFormat::Conflict => Self::Conflict,
-            AppendResponseFormat::HigherVote(vote) => Self::HigherVote(Vote::from_format(vote)?),
+            AppendResponseFormat::Stored(matched) => Ok(Option::from_format(matched)?),
+            AppendResponseFormat::Conflict { previous, hint } => {
+                Err(AppendError::Conflict { log_id: LogId::from_format(previous)?, hint: Option::from_format(hint)? })
+            }
+            AppendResponseFormat::HigherVote(vote) => Err(AppendError::HigherVote(Vote::from_format(vote)?)),
         })
+    }
+}
+
+impl HasFormat for ConflictHint<TypeConfig> {
+    type Format = Vec<LogIdFormat>;
+
+    fn to_format(&self) -> Vec<LogIdFormat> {
+        self.log_ids.iter().map(LogId::to_format).collect()
+    }
+
+    fn from_format(format: Vec<LogIdFormat>) -> Result<Self> {
+        Ok(Self::new(format.into_iter().map(LogId::from_format).collect::<Result<_>>()?))
     }
 }
 
@@ -89,9 +105,9 @@ pub struct VoteRequestFormat {
     vote: VoteFormat,
     /// The end of the candidate's log.
     last_log_id: Option<LogIdFormat>,
-    /// Whether the election is part of a leadership transfer. A voter then takes part even if it has just heard from
-    /// its leader.
-    is_transfer: bool,
+    /// In a leadership transfer, the old leader and its term. A voter that follows this leader takes part in the
+    /// election even if it has just heard from it.
+    transfer_from: Option<VoteFormat>,
 }
 
 impl HasFormat for VoteRequest<TypeConfig> {
@@ -101,7 +117,7 @@ impl HasFormat for VoteRequest<TypeConfig> {
         VoteRequestFormat {
             vote: self.vote.to_format(),
             last_log_id: self.last_log_id.to_format(),
-            is_transfer: self.leadership_transfer,
+            transfer_from: self.leadership_transfer_from.to_format(),
         }
     }
 
@@ -109,7 +125,7 @@ impl HasFormat for VoteRequest<TypeConfig> {
         Ok(Self {
             vote: Vote::from_format(format.vote)?,
             last_log_id: Option::from_format(format.last_log_id)?,
-            leadership_transfer: format.is_transfer,
+            leadership_transfer_from: Option::from_format(format.transfer_from)?,
         })
     }
 }
@@ -234,7 +250,7 @@ mod tests {
     use openraft::{EntryPayload, Membership};
 
     use super::*;
-    use crate::raft::types::{LogCommand, LogId, Member};
+    use crate::raft::types::{LogCommand, Member};
 
     fn bytes(value: &impl HasFormat) -> Vec<u8> {
         codec::encode(&value.to_format())
@@ -262,14 +278,15 @@ mod tests {
         ];
         assert_eq!(bytes(&append), parts.concat());
 
-        type Response = AppendEntriesResponse<TypeConfig>;
-        assert_eq!(bytes(&Response::Success), [1, 0]);
-        assert_eq!(bytes(&Response::PartialSuccess(Some(log_id))), [1, 1, 1, 6, 9]);
-        assert_eq!(bytes(&Response::Conflict), [1, 2]);
-        assert_eq!(bytes(&Response::HigherVote(vote)), [1, 3, 7, 3, 4, 1]);
+        type Response = AppendResult<TypeConfig>;
+        let conflict =
+            AppendError::Conflict { log_id, hint: Some(ConflictHint::new(vec![LogId::new_term_index(5, 8)])) };
+        assert_eq!(bytes(&Response::Ok(Some(log_id))), [1, 0, 1, 6, 9]);
+        assert_eq!(bytes(&Response::Err(conflict)), [1, 1, 6, 9, 1, 1, 5, 8]);
+        assert_eq!(bytes(&Response::Err(AppendError::HigherVote(vote))), [1, 2, 7, 3, 4, 1]);
 
-        let asked = VoteRequest::<TypeConfig> { vote, last_log_id: Some(log_id), leadership_transfer: false };
-        assert_eq!(bytes(&asked), [1, 7, 3, 4, 1, 1, 6, 9, 0]);
+        let asked = VoteRequest::<TypeConfig> { vote, last_log_id: Some(log_id), leadership_transfer_from: Some(vote) };
+        assert_eq!(bytes(&asked), [1, 7, 3, 4, 1, 1, 6, 9, 1, 7, 3, 4, 1]);
         assert_eq!(bytes(&VoteResponse::<TypeConfig>::new(vote, Some(log_id), false)), [1, 7, 3, 4, 1, 0, 1, 6, 9]);
         let transfer = TransferLeaderRequest::<TypeConfig>::new(vote, RaftId::initial(2), Some(log_id));
         assert_eq!(bytes(&transfer), [1, 7, 3, 4, 1, 2, 0, 1, 6, 9]);

@@ -7,8 +7,8 @@ use bazaar_server::{link::FRAME_BYTES_MAX, storage::disk::Room};
 use bazaar_shop::{Timestamp, version::ClusterVersion};
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +84,7 @@ pub enum ToPeer {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Appended {
     #[serde(with = "formats")]
-    pub response: AppendEntriesResponse<TypeConfig>,
+    pub response: AppendResult<TypeConfig>,
     /// For how much longer leases may last that earlier leaders granted with this follower's backing. A new leader must
     /// wait for those leases to end (lease rule R4).
     pub earlier_leases: Duration,

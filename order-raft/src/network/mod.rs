@@ -51,7 +51,7 @@
 //! ```
 //!
 //! Begin with [`messages`]. Then follow an append from `Follower::append` in [`append`] to `Server::append` in
-//! `server`. `docs/internals/openraft.md` explains where we depart from what openraft expects, and why that is safe.
+//! `server`. `docs/internals/openraft.md` explains what we add to openraft, and why that is safe.
 
 pub mod append;
 mod call;

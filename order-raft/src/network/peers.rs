@@ -15,11 +15,7 @@ use super::{
     Promises,
     messages::{LinkKind, LostLeader, PeerStatus, ToPeer},
 };
-use crate::raft::{
-    ports::ConfiguredPorts,
-    problems::Problems,
-    types::{RaftId, Vote},
-};
+use crate::raft::{ports::ConfiguredPorts, problems::Problems, types::RaftId};
 
 /// A follower still counts as restoring for this long after it has installed a snapshot. The control link needs that
 /// time to recover from the congestion of the transfer.
@@ -42,7 +38,10 @@ pub struct Peers {
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
     /// Notified whenever a peer has acknowledged an append or a heartbeat.
     pub(crate) acknowledged: Notify,
-    /// Notified whenever a status arrives, a link closes, a dial fails, or an election makes progress.
+    /// Notified whenever the leader needs a new acknowledgement at once, such as for a read.
+    pub(crate) heartbeat_wanted: Notify,
+    /// Notified whenever a status arrives, a link closes, a dial fails, an election makes progress, or this replica's
+    /// role changes.
     pub(crate) changed: Notify,
     /// For each peer that rejects this replica's snapshots, the reason of the last rejection.
     pub(super) refusals: Problems<RaftId>,
@@ -66,8 +65,7 @@ pub struct Peers {
     leases: LeaseConfig,
     /// A leader that has sent nothing for this long counts as silent.
     pub(crate) leader_silence_max: Duration,
-    /// A heartbeat counts as answered if the follower's newest acknowledgement is younger than this.
-    pub(crate) ack_age_max: Duration,
+    pub(super) heartbeat_interval: Duration,
 }
 
 /// What a follower can tell about its leader.
@@ -94,6 +92,7 @@ impl Peers {
             ports: ConfiguredPorts::default(),
             peers: Mutex::default(),
             acknowledged: Notify::new(),
+            heartbeat_wanted: Notify::new(),
             changed: Notify::new(),
             refusals: Problems::default(),
             clock,
@@ -106,7 +105,7 @@ impl Peers {
             lost_leader: watch::Sender::new(None),
             leases: config.leases,
             leader_silence_max: Duration::from_millis(config.raft.leader_silence_ms),
-            ack_age_max: Duration::from_millis(config.raft.election_max_ms) / 2,
+            heartbeat_interval: Duration::from_millis(config.raft.heartbeat_ms),
         })
     }
 
@@ -221,11 +220,6 @@ pub(crate) struct PeerState {
     // The rest is what a leader knows about a follower, beyond what Raft knows.
     /// The newest append or heartbeat that the follower has accepted; `None` before the first one.
     acknowledged: Option<Acknowledged>,
-    /// The later vote that the follower named when it last rejected an append.
-    pub(super) higher_vote: Option<Vote>,
-    /// The term in which the follower voted for this replica, and the index up to which their logs were equal at that
-    /// moment.
-    pub(super) common_log: Option<(u64, u64)>,
     /// The number of snapshots that are being sent to the follower.
     pub(super) snapshots: usize,
     /// When the follower last installed a snapshot from this replica.

@@ -4,7 +4,7 @@ use anyhow::Result;
 use openraft::{
     Raft, Snapshot,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
     storage::RaftStateMachine,
@@ -22,7 +22,7 @@ pub trait RaftPeer: Clone + Send + Sync + 'static {
     fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>>> + Send;
+    ) -> impl Future<Output = Result<AppendResult<TypeConfig>>> + Send;
 
     /// Handles a candidate's request for this replica's vote.
     fn vote(&self, request: VoteRequest<TypeConfig>) -> impl Future<Output = Result<VoteResponse<TypeConfig>>> + Send;
@@ -53,7 +53,7 @@ impl<SM> RaftPeer for Raft<TypeConfig, SM>
 where
     SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotDir>,
 {
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         Ok(self.append_entries(request).await?)
     }
 

@@ -110,7 +110,7 @@ impl Node {
     ///
     /// # Errors
     /// `transfer_failed`: the voter does not answer or lags, and nothing happened; or it did not take over in time.
-    /// openraft cannot cancel a transfer, so in the last case this replica accepts no trades until a leader is elected.
+    /// Only an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
     pub async fn hand_over_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let result = self.transfer(to, why).await;
         if let Err(error) = &result {
@@ -133,8 +133,8 @@ impl Node {
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
         let report = self.raft_metrics();
-        // These two checks come first, while trades still flow. openraft cannot cancel a transfer, so one to a dead or
-        // lagging voter would stop trading until the next election.
+        // These two checks come first, while trades still flow. A transfer to a dead or lagging voter would stop
+        // trading until openraft's timer starts the next election.
         if !self.answers_within(ANSWER_TIMEOUT, to).await {
             return Err(ApiError::new(ErrorKind::TransferFailed, self.why_silent(&report, to)));
         }
@@ -188,8 +188,7 @@ impl Node {
         if member == self.raft_id {
             return true;
         }
-        // This fails only when Raft has stopped, and then no response arrives either.
-        let _ = self.raft.trigger().heartbeat().await;
+        self.send_heartbeats().await;
         let peer = self.peers.get(member);
         let term = self.status().term;
         // A delayed reply to an earlier message does not count.

@@ -249,7 +249,7 @@ impl Node {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
         // Remove learners with an earlier incarnation of this replica, so that they are not promoted by mistake.
-        let outdated = membership.learner_ids().filter(|known| known.replica == replica && *known != id);
+        let outdated = membership.non_write_voter_ids().filter(|known| known.replica == replica && *known != id);
         self.remove_learners(outdated.collect()).await?;
         // The request is a repetition: this incarnation is a member already.
         if membership.get_node(&id).is_some() {
@@ -295,7 +295,7 @@ impl Node {
     async fn promote(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
-        let learner = membership.learner_ids().filter(|id| id.replica == replica).last();
+        let learner = membership.non_write_voter_ids().filter(|id| id.replica == replica).last();
         let Some(learner) = learner else {
             // The request is a repetition: the learner was promoted already.
             if membership.voter_ids().any(|id| id.replica == replica) {
@@ -360,7 +360,7 @@ impl Node {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
         let voters: BTreeSet<RaftId> = membership.voter_ids().filter(|id| id.replica == replica).collect();
-        let learners: BTreeSet<RaftId> = membership.learner_ids().filter(|id| id.replica == replica).collect();
+        let learners: BTreeSet<RaftId> = membership.non_write_voter_ids().filter(|id| id.replica == replica).collect();
         if !voters.is_empty() {
             let remaining: BTreeSet<RaftId> = membership.voter_ids().filter(|id| id.replica != replica).collect();
             if remaining.is_empty() {

@@ -86,7 +86,11 @@ use bazaar_protocol::{
 };
 use bazaar_server::{Caller, RequestContext};
 use bazaar_shop::Operation;
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{
+    async_runtime::watch::{RecvError, WatchReceiver},
+    metrics::RaftServerMetrics,
+    type_config::alias::WatchReceiverOf,
+};
 use parking_lot::Mutex;
 use tokio::sync::{
     mpsc::{self, error::TrySendError},
@@ -115,7 +119,7 @@ use crate::{
         fault::{Fault, FaultKind},
         log_store::LogStore,
         status::{self, ReplicaStatus},
-        types::{RaftId, RaftMetrics, StoredMembership},
+        types::{RaftId, RaftMetrics, StoredMembership, TypeConfig},
     },
     state_machine::{ReplicatedState, adapter::OrderRaft, condition::Condition},
 };
@@ -502,6 +506,7 @@ impl Node {
         let mut before = self.status();
         let mut voters = self.voters();
         loop {
+            let role = role_of(&server.borrow_and_update());
             let status = self.status();
             let leads = if status.role == Role::Leader { Some(status.term) } else { None };
             if self.gate.term() != leads {
@@ -519,9 +524,11 @@ impl Node {
             }
             before = after;
             self.update_report();
+            // Wake the failure detector, which may have another leader to watch.
+            self.peers.changed.notify_waiters();
             let changed = tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
-                changed = server.changed() => changed,
+                changed = role_changed(&mut server, &role) => changed,
                 changed = snapshot.changed() => changed,
                 // A new leader becomes ready when it has applied its first entry.
                 changed = all.changed(), if leads.is_some() && !before.own_term_applied => changed,
@@ -532,6 +539,22 @@ impl Node {
             }
         }
     }
+}
+
+/// Raft's role, vote and members, without the time of the leader's last message, which changes with each append.
+fn role_of(report: &RaftServerMetrics<TypeConfig>) -> RaftServerMetrics<TypeConfig> {
+    RaftServerMetrics { last_leader_contact: None, ..report.clone() }
+}
+
+/// Waits until [`role_of`] differs from `known`. Fails if Raft stops.
+async fn role_changed(
+    reports: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    known: &RaftServerMetrics<TypeConfig>,
+) -> Result<(), RecvError> {
+    while role_of(&reports.borrow_and_update()) == *known {
+        reports.changed().await?;
+    }
+    Ok(())
 }
 
 /// The error for a request that was with the proposer when the replica stopped. Its entry may still be committed.

@@ -54,7 +54,11 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         *node.peers.sync_time.lock() = own_sync;
         *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
         // Switch Raft's heartbeats off while no quorum is reachable, so that the followers can elect another leader.
-        node.raft.runtime_config().heartbeat(reaches_quorum(&node, &members));
+        // Setting the switch wakes Raft, so set it only when it changes.
+        let has_quorum = reaches_quorum(&node, &members);
+        if node.raft.runtime_config().is_heartbeat_enabled() != has_quorum {
+            node.raft.runtime_config().heartbeat(has_quorum);
+        }
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);
             shorten_leases(&node, term, round_trip);
@@ -73,8 +77,8 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
 /// A follower that hears its leader votes for nobody else. So among five replicas, a leader that reaches one follower
 /// would keep that follower from forming a majority with the two others. Links answer their pings whatever the disks
 /// do, and go on without heartbeats, so the leader continues as soon as the network does. openraft's own
-/// `quorum_loss_probe_interval` looks at acknowledgements instead, and would silence a leader whose followers have slow
-/// disks.
+/// `quorum_loss_probe_interval` looks at acknowledgements instead, and would silence a new leader while its followers
+/// sync their votes to slow disks.
 fn reaches_quorum(node: &Node, members: &StoredMembership) -> bool {
     let is_reached = |id: &RaftId| *id == node.raft_id || node.peers.get(*id).status().is_some();
     is_quorum(members, &members.voter_ids().filter(is_reached).collect())

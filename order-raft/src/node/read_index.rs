@@ -39,8 +39,8 @@ impl Node {
                 Arc::clone(state.membership_state.effective()),
             )
         });
-        let (state, sent) = tokio::join!(state, async { self.raft.trigger().heartbeat().await });
-        let (current, committed, members) = sent.and(state).ok()?;
+        let (state, ()) = tokio::join!(state, self.send_heartbeats());
+        let (current, committed, members) = state.ok()?;
         if current != term {
             return None;
         }
@@ -52,6 +52,14 @@ impl Node {
             is_confirmed = confirmed => if is_confirmed { committed.map(|id| id.index) } else { None },
             _ = leads.wait_for(|leads| *leads != Some(term)) => None,
         }
+    }
+
+    /// Sends each follower a heartbeat without waiting for the next interval.
+    pub(super) async fn send_heartbeats(&self) {
+        // Raft waits for a follower that has not answered its last heartbeat, so let the network repeat that one.
+        self.peers.heartbeat_wanted.notify_waiters();
+        // This fails only when Raft has stopped, and then no reply arrives either.
+        let _ = self.raft.trigger().heartbeat().await;
     }
 
     /// Waits until the condition `holds` is true, and checks it after each acknowledgement from a follower. Returns

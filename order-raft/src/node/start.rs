@@ -250,14 +250,14 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         max_in_snapshot_log_to_keep: u64::MAX,
         // The pauses after failed calls to a follower. They stay at 200 ms, so a follower that returns soon gets
         // entries.
-        backoff: "20ms 40ms 80ms 160ms ...200ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms 160ms ...200ms".to_owned()),
         // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),
         // The `Detector` decides when the timer may start an election.
         enable_elect: false,
-        // A restarted leader must win a new term. In its old term, an applied entry of that term would not prove that
-        // it has applied everything that it acknowledged before the crash. Reads and leases rely on that.
+        // Otherwise a restarted leader would start an election at once, without a pre-vote, and could disturb the
+        // election of its successor. It never continues its old term, whatever this setting is.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

@@ -47,6 +47,5 @@ pub mod log_store;
 pub mod ports;
 pub mod problems;
 pub(crate) mod record_types;
-mod runtime;
 pub mod status;
 pub mod types;

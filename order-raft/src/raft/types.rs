@@ -133,7 +133,6 @@ openraft::declare_raft_types!(
         Node = Member,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, RaftId>,
-        AsyncRuntime = super::runtime::PatientRuntime,
 );
 
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;

@@ -38,7 +38,7 @@ async fn calls_beyond_the_limit_of_a_link_wait_and_start_in_order() {
     peer.answers.add_permits(count);
     assert_eq!(peer.wait_for_started(count).await, all);
     for reply in replies {
-        assert_eq!(reply.await.unwrap().response, AppendEntriesResponse::Success);
+        assert!(reply.await.unwrap().response.is_ok());
     }
 }
 

@@ -21,7 +21,7 @@ use openraft::{
     RaftNetworkFactory, Snapshot,
     errors::{RPCError, ReplicationClosed, StreamingError},
     network::{RPCOption, RaftNetworkV2},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest},
+    raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -29,7 +29,9 @@ use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
 };
 
-use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network, network_of, peers};
+use self::peer::{
+    CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, conflict, eventually, network, network_of, peers,
+};
 use super::{
     Liveness, PeerNetwork,
     call::{PeerError, call},
@@ -58,7 +60,7 @@ fn meta() -> SnapshotMeta {
 async fn every_call_gets_its_own_answer() {
     let server = TestServer::start(TestPeer::answering()).await;
     let mut client = server.client().await;
-    assert_eq!(client.append_entries(append(5), option()).await.unwrap(), AppendEntriesResponse::Success);
+    assert_eq!(client.append_entries(append(5), option()).await.unwrap(), Ok(Some(log_id(1, 5))));
     let request = VoteRequest::new(Vote::new(4, FIRST), None);
     assert!(client.vote(request.clone(), option()).await.unwrap().vote_granted);
     assert!(!client.pre_vote(request, option()).await.unwrap().vote_granted);
@@ -83,7 +85,7 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
     let follower = TestServer::start(TestPeer::answering()).await;
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Unknown);
     let mut leader = follower.client().await;
-    leader.append_entries(append(5), option()).await.unwrap();
+    leader.append_entries(append(5), option()).await.unwrap().unwrap();
     let (_socket, member) = closed_port().await;
     let _connection = network_of(&follower.peers).connect(FIRST, &member);
     eventually("the port refuses", || follower.peers.failure(FIRST).is_some()).await;
@@ -99,13 +101,13 @@ async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
     let old = peers(RaftId::initial(3), CLUSTER);
     *old.short_lease.lock() = Some((1, hour));
     let mut client = network_of(&old).new_client(SERVER_ID, &server.member()).await;
-    client.append_entries(append(5), option()).await.unwrap();
+    client.append_entries(append(5), option()).await.unwrap().unwrap();
     let ack = old.get(SERVER_ID).state().acknowledged(1).unwrap();
     assert!(ack.lease_end == ack.sent + hour && ack.earlier_leases < hour / 2);
     let new = peers(FIRST, CLUSTER);
     let mut client = network_of(&new).new_client(SERVER_ID, &server.member()).await;
     let request = AppendEntriesRequest { vote: Vote::new_committed(2, FIRST), ..append(6) };
-    client.append_entries(request, option()).await.unwrap();
+    client.append_entries(request, option()).await.unwrap().unwrap();
     assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
 }
 
@@ -204,8 +206,15 @@ async fn a_pipeline_ends_after_a_conflict() {
     let input = stream::iter((1..=10).map(append)).chain(stream::pending());
     let answers = client.stream_append(input, option()).await.unwrap();
     let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-    let conflict = Err(StreamAppendError::Conflict(log_id(1, 2)));
-    assert_eq!(answers, [Ok(Some(log_id(1, 1))), Ok(Some(log_id(1, 2))), conflict]);
+    assert_eq!(answers, [Ok(Some(log_id(1, 1))), Ok(Some(log_id(1, 2))), conflict(log_id(1, 2))]);
+}
+
+#[test]
+fn a_reply_that_names_the_wrong_entry_fails_the_call() {
+    for reply in [Ok(None), Ok(Some(log_id(1, 7))), conflict(log_id(1, 6))] {
+        let error = super::append::append_item(reply, Some(log_id(1, 4)), Some(log_id(1, 6))).unwrap_err();
+        assert!(error.to_string().contains("wrong log entry"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -223,8 +232,8 @@ async fn a_heartbeat_does_not_wait_for_appends() {
         peer.answers.add_permits(2);
         started
     });
-    assert_eq!((answer.unwrap(), started), (AppendEntriesResponse::Success, vec![1, 2]));
-    held.await.unwrap().unwrap();
+    assert_eq!((answer.unwrap(), started), (Ok(Some(log_id(1, 2))), vec![1, 2]));
+    held.await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -471,7 +480,7 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &server.member()).await;
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(8) };
     let error = client.stream_append(stream::iter([heartbeat]), option()).await.err().unwrap().to_string();
-    assert!(error.contains("no answer within"), "{error}");
+    assert!(error.contains("has lost entry 7"), "{error}");
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
     assert!(fault.message.contains("lacks entry 7") && fault.is_untrusted(), "{fault}");
 }

@@ -8,8 +8,8 @@ use bazaar_server::{Clock, security::tls::Connector};
 use openraft::{
     RaftNetworkFactory,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -46,10 +46,6 @@ pub(super) struct TestPeer {
     pub(super) answers: Arc<Semaphore>,
     /// Appends that start with this index are a conflict.
     pub(super) conflict_at: Option<u64>,
-    /// Appends that follow this entry are a conflict.
-    pub(super) lacks: Option<LogId>,
-    /// The end of its log, as it reports it with a vote.
-    pub(super) log_end: Option<LogId>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
 }
 
@@ -67,8 +63,6 @@ impl TestPeer {
             started: watch::Sender::new(Vec::new()),
             answers: Arc::new(Semaphore::new(0)),
             conflict_at: None,
-            lacks: None,
-            log_end: None,
             installed: Arc::default(),
         }
     }
@@ -81,18 +75,18 @@ impl TestPeer {
 }
 
 impl RaftPeer for TestPeer {
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         let first = request.entries.first().map_or(0, |entry| entry.log_id.index);
         self.started.send_modify(|started| started.push(first));
         self.answers.acquire().await.unwrap().forget();
-        if self.conflict_at == Some(first) || self.lacks.is_some_and(|id| request.prev_log_id == Some(id)) {
-            return Ok(AppendEntriesResponse::Conflict);
+        if self.conflict_at == Some(first) {
+            return Ok(conflict(request.prev_log_id.unwrap()));
         }
-        Ok(AppendEntriesResponse::Success)
+        Ok(Ok(request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)))
     }
 
     async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        Ok(VoteResponse::new(request.vote, self.log_end, true))
+        Ok(VoteResponse::new(request.vote, None, true))
     }
 
     async fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
@@ -116,6 +110,11 @@ impl RaftPeer for TestPeer {
         self.installed.lock().push((meta, files));
         Ok(SnapshotResponse::new(vote))
     }
+}
+
+/// The reply of a follower that lacks the entry `previous`, because its log ends at index 0.
+pub(super) fn conflict(previous: LogId) -> AppendResult<TypeConfig> {
+    Err(AppendError::Conflict { log_id: previous, hint: Some(ConflictHint::new(vec![log_id(1, 0)])) })
 }
 
 fn read_files(dir: &SnapshotDir) -> std::io::Result<ReceivedFiles> {
@@ -185,7 +184,6 @@ impl TestServer {
 pub(super) fn peers(own: RaftId, cluster: &str) -> Arc<Peers> {
     let mut config = ClusterConfig::parse(include_str!("../../../../config/cluster.toml")).unwrap();
     config.raft.leader_silence_ms = WAIT_MAX.as_millis() as u64;
-    config.raft.election_max_ms = 2 * config.raft.leader_silence_ms;
     Peers::new(own, cluster.into(), &config, Clock::start())
 }
 

@@ -18,8 +18,8 @@ use bazaar_server::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
 use futures::future::join_all;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::DropGuard;
@@ -85,14 +85,14 @@ enum Answers {
 struct FakeRaft(watch::Sender<Answers>);
 
 impl RaftPeer for FakeRaft {
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         let is_answered = |answers: &Answers| match answers {
             Answers::All => true,
             Answers::Heartbeats => request.entries.is_empty(),
             Answers::Nothing => false,
         };
         self.0.subscribe().wait_for(is_answered).await?;
-        Ok(AppendEntriesResponse::Success)
+        Ok(Ok(request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)))
     }
 
     async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {

@@ -59,7 +59,7 @@ impl Cluster {
         let sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
         let vote = Vote::new_committed(node.status().term + 1, next.id);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        in_time(node.raft.append_entries(heartbeat)).await.unwrap();
+        in_time(node.raft.append_entries(heartbeat)).await.unwrap().unwrap();
         wait_until("the replica follows", || node.status().leader == Some(1) && node.hears_leader()).await;
         (next, sign_of_life)
     }

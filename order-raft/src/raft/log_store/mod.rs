@@ -29,7 +29,6 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use futures::{Stream, TryStreamExt, stream};
 use openraft::{
     RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
@@ -421,20 +420,6 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// Reads the first entries of `[start, end)`: as many as fit into one message to a follower, but at least one.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         self.read(start..end, MESSAGE_ENTRIES_BYTES_MAX).await
-    }
-
-    /// Reads in steps, because apply may need hundreds of thousands of entries after a restart.
-    async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = Result<Entry, io::Error>> + Send
-    where
-        R: RangeBounds<u64> + Clone + Debug + Send,
-    {
-        let (start, end) = owned(&range);
-        let steps = stream::try_unfold((self.clone(), start), move |(log, start)| async move {
-            let entries = log.read((start, end), MESSAGE_ENTRIES_BYTES_MAX).await?;
-            let Some(last) = entries.last().map(|entry| entry.log_id.index) else { return Ok::<_, io::Error>(None) };
-            Ok(Some((stream::iter(entries.into_iter().map(Ok)), (log, Bound::Excluded(last)))))
-        });
-        Box::pin(steps.try_flatten())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -22,7 +22,7 @@ use bytes::BytesMut;
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        AppendEntriesRequest, AppendError, ConflictHint, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -100,9 +100,9 @@ fn response(frame: &[u8]) -> bool {
         let positions: [(Option<LogId>, Option<LogId>); 3] =
             [(None, None), (None, Some(log_id(2, 7))), (Some(log_id(2, 7)), Some(log_id(2, 9)))];
         for (previous, last) in positions {
-            let reply: AppendEntriesResponse<TypeConfig> = reply.clone();
-            let (item, is_complete) = append_item(reply, previous, last);
-            assert!(!is_complete || item.is_ok_and(|accepted| accepted == Ok(last)), "not all entries were accepted");
+            if let Ok(Ok(matched)) = append_item(reply.clone(), previous, last) {
+                assert_eq!(matched, last, "Raft would count the wrong entries as stored");
+            }
         }
     }
     true
@@ -129,7 +129,7 @@ fn calls() -> Vec<ToPeer> {
         leader_commit: Some(log_id(1, 1)),
     };
     let mut transferred = VoteRequest::new(Vote::new(4, RaftId::initial(2)), Some(log_id(2, 7)));
-    transferred.leadership_transfer = true;
+    transferred.leadership_transfer_from = Some(vote());
     let files = vec![SnapshotFile { name: "CURRENT".into(), bytes: 16, crc32: 7 }];
     vec![
         ToPeer::Append { request: append(Vec::new()), lease: Duration::from_secs(1), caller: caller() },
@@ -163,10 +163,12 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };
     vec![
-        appended(AppendEntriesResponse::Success),
-        appended(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8)))),
-        appended(AppendEntriesResponse::Conflict),
-        appended(AppendEntriesResponse::HigherVote(vote())),
+        appended(Ok(Some(log_id(2, 9)))),
+        appended(Err(AppendError::Conflict {
+            log_id: log_id(2, 7),
+            hint: Some(ConflictHint::new(vec![log_id(1, 4)])),
+        })),
+        appended(Err(AppendError::HigherVote(vote()))),
         reply(Plain(VoteResponse::<TypeConfig>::new(vote(), Some(log_id(2, 7)), true))),
         reply(Plain(TransferLeaderResponse::<TypeConfig>::Err(TransferLeaderError::VoteChanged {
             expected: vote(),

@@ -152,7 +152,7 @@ async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
 }
 
 #[tokio::test]
-async fn streams_pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
+async fn pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
     let folder = TempDir::new().unwrap();
     // Three of these fit into one step.
     let entries = Vec::from_iter((0..11).map(|index| normal(1, index, MESSAGE_ENTRIES_BYTES_MAX / 4)));
@@ -160,10 +160,6 @@ async fn streams_pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
     // Only the entries from 5 on are in the cache.
     let mut log = open(&folder);
     append(&mut log, entries[5..].to_vec()).await;
-    for (start, end) in [(1, 50), (4, 9), (5, 11), (5, 5)] {
-        let streamed: Vec<Entry> = log.entries_stream(start as u64..end as u64).await.try_collect().await.unwrap();
-        assert_eq!(streamed, entries[start..end.min(entries.len())]);
-    }
     let pages = [None, Some(2), Some(5), Some(8), Some(10)].map(|after| indexes(&log.entries(after, 100).unwrap()));
     assert_eq!(pages, [vec![0, 1, 2], vec![3, 4, 5], vec![6, 7, 8], vec![9, 10], vec![]]);
     let steps = std::iter::successors(Some(0), |start| log.scrub(*start).unwrap());
