@@ -14,6 +14,9 @@ pub struct Args {
     /// Measure only the service, not PostgreSQL.
     #[arg(long)]
     pub alone: bool,
+    /// Add 1 ms to each sync, and to each round trip between servers. Needs root and a new network namespace.
+    #[arg(long)]
+    pub zones: bool,
     /// One short run per row, to see that everything works. The figures mean nothing.
     #[arg(long)]
     pub quick: bool,

@@ -13,6 +13,7 @@ use crate::{
         machine,
         repeat::{Timing, repeat},
         usage::settle,
+        zones,
     },
     plan::{Load, MARKET_STOCKS, Row, SHOP_STOCKS, Work, rows, select},
     postgres::Postgres,
@@ -41,6 +42,13 @@ pub async fn run(args: Args) -> Result<()> {
         (false, None) => Timing::FULL,
     };
     let mut document = Document::new(timing)?;
+    let _zones = args.zones.then(zones::enter).transpose()?;
+    if args.zones {
+        document.notes.push(format!(
+            "simulated: each sync and each round trip between servers took {} ms longer",
+            zones::DELAY_MS
+        ));
+    }
     let others: Vec<String> = machine::running_bazaars().iter().map(u32::to_string).collect();
     if !others.is_empty() {
         document.notes.push(format!("other bazaar processes were running: {}", others.join(", ")));

@@ -3,10 +3,11 @@
 pub mod client;
 pub mod stages;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
+    faults::zones::NearPort,
     wait_until,
 };
 use bazaar_protocol::api::{Data, StockView};
@@ -14,7 +15,7 @@ use bazaar_server::security::auth::tokens;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
-use crate::measure::{child, usage::Group};
+use crate::measure::{child, usage::Group, zones};
 
 const TOKEN: &str = "a-token-of-the-usual-length-only-for-this-benchmark";
 
@@ -22,6 +23,7 @@ const TOKEN: &str = "a-token-of-the-usual-length-only-for-this-benchmark";
 #[derive(Debug)]
 pub struct Bazaar {
     cluster: Cluster,
+    _near: Option<NearPort>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +54,8 @@ impl Bazaar {
             cluster.launch_wrapped(&wrapper, name, true)?;
         }
         cluster.wait_all_ready().await?;
-        Ok(Self { cluster })
+        let port = cluster.url().parse::<reqwest::Url>()?.port().context("the frontend has no port")?;
+        Ok(Self { cluster, _near: zones::near_clients(port)? })
     }
 
     /// The processes by their role.

@@ -6,3 +6,4 @@ pub mod machine;
 pub mod procfs;
 pub mod repeat;
 pub mod usage;
+pub mod zones;

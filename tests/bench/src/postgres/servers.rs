@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{
+    faults::zones::NearPort,
     ports::Ports,
     process::{Process, binary},
     wait::POLL_INTERVAL,
@@ -21,7 +22,7 @@ use tempfile::TempDir;
 use super::{pgbench, script};
 use crate::{
     bazaar::client::{Client, Server},
-    measure::{child, load_result::LoadResult, machine, usage::Group},
+    measure::{child, load_result::LoadResult, machine, usage::Group, zones},
     plan::Load,
 };
 
@@ -56,6 +57,7 @@ pub struct Postgres {
     /// Only for lookups and trades.
     http: Option<Process>,
     servers: Vec<Process>,
+    _near: Option<NearPort>,
     ports: Ports,
     folder: TempDir,
     programs: PathBuf,
@@ -78,7 +80,8 @@ impl Postgres {
         let wrapper = child::wrapper(owner.map(|_| USER));
         let servers = Vec::new();
         let ports = Ports::take()?;
-        let mut cluster = Self { http: None, servers, ports, folder, programs, wrapper, load };
+        let _near = zones::near_clients(ports.get(SERVERS))?;
+        let mut cluster = Self { http: None, servers, _near, ports, folder, programs, wrapper, load };
         cluster.start_all().await?;
         if matches!(load, Load::Market(_)) {
             cluster.start_http().await?;

@@ -289,11 +289,11 @@ fn hardware(number: u8) -> String {
 }
 
 /// Runs `ip` with these lines as its input.
-fn ip(arguments: &[&str], lines: &str) -> Result<()> {
+pub(super) fn ip(arguments: &[&str], lines: &str) -> Result<()> {
     ip_output(arguments, lines).map(drop)
 }
 
-fn ip_output(arguments: &[&str], lines: &str) -> Result<String> {
+pub(super) fn ip_output(arguments: &[&str], lines: &str) -> Result<String> {
     let words: Vec<String> = ["ip"].iter().chain(arguments).map(|word| (*word).to_owned()).collect();
     run("ip", &words, lines)
 }

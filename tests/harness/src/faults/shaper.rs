@@ -131,7 +131,7 @@ pub(super) fn start(name: &str, shaper: Arc<Mutex<Shaper>>) -> Result<()> {
 }
 
 /// Starts a thread with the highest priority, so that a busy machine adds little to the delays.
-fn spawn_urgent(work: impl FnOnce() + Send + 'static) {
+pub(super) fn spawn_urgent(work: impl FnOnce() + Send + 'static) {
     thread::spawn(|| {
         // On Linux this changes only the calling thread. If it is not permitted, delays are just less accurate.
         let _ = rustix::process::setpriority_process(None, -20);
