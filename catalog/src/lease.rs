@@ -46,7 +46,7 @@ async fn tick(catalog: &Catalog) -> Infallible {
             _ if serving == before => {}
             Serving::Yes => tracing::info!("lookups are available"),
             Serving::Silent => {}
-            Serving::Behind => {
+            Serving::Behind | Serving::Awaits(_) => {
                 tracing::info!("lookups are unavailable until the catalog has caught up with the leader")
             }
             Serving::NoLease => tracing::warn!("lookups are unavailable: no order leader grants a lease"),
@@ -106,6 +106,9 @@ async fn serve_replica(
                 Some((ReplicaToCatalog::Batch { batch, commit_time }, cause)) => {
                     let cluster = Arc::clone(link.cluster());
                     changes.push(cause.scope(catalog.publish(cluster, batch, commit_time)).boxed());
+                }
+                Some((ReplicaToCatalog::Announce(announcement), cause)) => {
+                    cause.scope(async { catalog.announce(announcement, link.sender()) }).await;
                 }
                 Some((ReplicaToCatalog::Inventory(snapshot), _)) => {
                     changes.push(catalog.replace(Arc::clone(link.cluster()), snapshot).boxed());

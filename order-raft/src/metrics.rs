@@ -39,6 +39,7 @@ metric_table! {
         APPLY_SECONDS: histogram_named "bazaar_order_apply_seconds"
             "Time to apply a batch of committed log entries.";
         PUBLISH_SECONDS: histogram_named "bazaar_order_publish_seconds" "Time of a call that publishes trades, until the catalog has exposed them.";
+        ANNOUNCEMENTS: counter_named "bazaar_order_announcements_total" "Log entries whose stocks the leader has announced to the catalog before their commit.";
         PUBLISH_FAILURES: counter_named "bazaar_order_publish_failures_total" "Times that the leader could not publish trades, because the catalog was not connected.";
         REFUSED_LEASES: counter_named "bazaar_order_refused_leases_total"
             "Lease requests that were refused because the catalog has delayed trades.";

@@ -61,7 +61,7 @@ impl Catalog {
                 ledger.acknowledge(cache, prefetch);
                 // The new values are usually sent later, when the change is exposed. If this acknowledgement is late
                 // and the change is exposed already, they are sent now.
-                frontends.send_prefetches(ledger);
+                self.send_due(ledger, frontends, now);
                 self.acks_changed.notify_one();
                 true
             }

@@ -17,7 +17,7 @@ use bazaar_protocol::{
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToFrontend, InvalidatedStocks},
 };
-use bazaar_server::{RequestContext, http::fair::Client, link::LinkSender};
+use bazaar_server::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
 
 use crate::{
     ledger::{CacheId, Ledger},
@@ -57,8 +57,8 @@ pub(super) struct Frontends {
     budgets: HashMap<Location, DelayBudget>,
     /// The caches whose acknowledgements the pending change still waits for.
     awaited: Vec<CacheId>,
-    /// When the invalidations of the pending change were sent.
-    sent_at: MonotonicTime,
+    /// When the pending change began to wait.
+    began_at: MonotonicTime,
 }
 
 impl Frontends {
@@ -69,7 +69,7 @@ impl Frontends {
             connections: BTreeMap::new(),
             budgets: HashMap::new(),
             awaited: Vec::new(),
-            sent_at: MonotonicTime::ZERO,
+            began_at: MonotonicTime::ZERO,
         }
     }
 
@@ -123,24 +123,28 @@ impl Frontends {
         }
     }
 
-    /// Sends the invalidations of a change, and starts to measure how long the frontends take. `awaited` lists the
-    /// caches whose acknowledgements the change waits for.
-    pub(super) fn invalidate(
-        &mut self,
-        invalidations: Vec<(CacheId, InvalidatedStocks)>,
-        awaited: Vec<CacheId>,
-        context: Option<&RequestContext>,
-        now: MonotonicTime,
-    ) {
+    /// Sends invalidations. If the current request is traced, returns the span in which the frontends handle them.
+    pub(super) fn invalidate(&self, invalidations: Vec<(CacheId, InvalidatedStocks)>) -> Option<Span> {
+        let context = RequestContext::current().filter(|_| !invalidations.is_empty());
+        let span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
+        let context = context.map(|context| context.within(span.as_ref()));
         for (cache, stocks) in invalidations {
-            self.send(cache, &CatalogToFrontend::Invalidate(stocks), context);
+            self.send(cache, &CatalogToFrontend::Invalidate(stocks), context.as_ref());
         }
-        self.awaited = awaited;
-        self.sent_at = now;
+        span
     }
 
-    /// Sends each frontend the new stock values that it has asked for. Sends nothing while a change is pending.
-    pub(super) fn send_prefetches(&self, ledger: &mut Ledger) {
+    /// Starts to measure how long the pending change waits for the `awaited` caches.
+    pub(super) fn begin_waits(&mut self, awaited: Vec<CacheId>, now: MonotonicTime) {
+        self.awaited = awaited;
+        self.began_at = now;
+    }
+
+    /// Sends each frontend the new stock values that it has asked for, as far as they are exposed.
+    pub(super) fn send_new_values(&self, ledger: &mut Ledger, now: MonotonicTime) {
+        for (cache, readings) in ledger.take_awaited(now) {
+            self.send(cache, &CatalogToFrontend::Awaited(readings), None);
+        }
         for (cache, stocks) in ledger.take_prefetches() {
             self.send(cache, &CatalogToFrontend::Prefetched(stocks), None);
         }
@@ -149,7 +153,7 @@ impl Frontends {
     /// Finds the frontends that the pending change no longer waits for, and charges the waiting time to their delay
     /// budgets. Logs a warning if that suspends a frontend.
     pub(super) fn end_waits(&mut self, ledger: &Ledger, now: MonotonicTime) {
-        let waited = now.since(self.sent_at);
+        let waited = now.since(self.began_at);
         // Store the caches that are still awaited, and go through those that were awaited at the previous call.
         for cache in std::mem::replace(&mut self.awaited, ledger.awaited(now)) {
             if self.awaited.contains(&cache) {

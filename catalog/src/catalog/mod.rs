@@ -11,6 +11,9 @@
 //! `connection.rs`, which passes them to the ledger and wakes the change. `frontends.rs` then records how long each of
 //! the two has made the change wait.
 //!
+//! If the leader has announced the change, [`Catalog::announce`] has sent the invalidations earlier, and step 3 usually
+//! finds them acknowledged.
+//!
 //! Two invariants hold here. A message for a frontend is queued while the ledger is locked, so frontends see the
 //! ledger's decisions in order. And a change that has begun runs to its end, unless the catalog stops.
 //!
@@ -30,17 +33,20 @@ use bazaar_protocol::{
     ApiError, ErrorKind, MonotonicTime,
     api::leases::FrontendStatus,
     config::LeaseConfig,
-    internal::{InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
+    internal::{Announcement, CatalogToReplica, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
+    status::raft_view::LogPosition,
 };
 use bazaar_server::{
-    Clock, RequestContext, RequestId, offload,
+    Clock, RequestContext, RequestId,
+    link::LinkSender,
+    offload,
     process::supervise::AbortOnPanic,
     telemetry::{
         request_log,
-        traces::Span,
         warnings::{self, Topic},
     },
 };
+use bazaar_shop::StockName;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -80,6 +86,10 @@ pub(crate) struct Catalog {
     pub(crate) has_first_stocks: AtomicBool,
     /// Wakes the pending change when a frontend has acknowledged an invalidation or has stopped cleanly.
     acks_changed: Notify,
+    /// Wakes the HTTP requests that wait for an announced entry.
+    waits_changed: Notify,
+    /// The link on which the last announcement has arrived, and to which confirmations go.
+    announcer: parking_lot::Mutex<Option<LinkSender<CatalogToReplica>>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     /// An error that is sent here stops the process.
@@ -105,6 +115,8 @@ impl Catalog {
             publishes: Arc::new(Semaphore::new(PUBLISHES_MAX)),
             has_first_stocks: AtomicBool::new(false),
             acks_changed: Notify::new(),
+            waits_changed: Notify::new(),
+            announcer: parking_lot::Mutex::default(),
             tasks: TaskTracker::new(),
             shutdown,
             fatal,
@@ -134,6 +146,43 @@ impl Catalog {
         self.update(|ledger, _, now| ledger.lease_granted(asked_at, grant, now));
     }
 
+    /// Tells the frontends to drop the stocks that an entry is about to change. `leader` gets a confirmation when they
+    /// have done so.
+    pub(crate) fn announce(&self, announcement: Announcement, leader: LinkSender<CatalogToReplica>) {
+        *self.announcer.lock() = Some(leader);
+        self.update(|ledger, frontends, now| {
+            frontends.invalidate(ledger.announce(announcement));
+            self.send_due(ledger, frontends, now);
+        });
+    }
+
+    /// Sends what the ledger has held back until now: confirmations to the leader, and new values to the frontends.
+    fn send_due(&self, ledger: &mut Ledger, frontends: &Frontends, now: MonotonicTime) {
+        if let Some(leader) = &*self.announcer.lock() {
+            for entry in ledger.take_confirmations(now) {
+                // A confirmation names its term, so one that was meant for an earlier leader does no harm.
+                leader.send(&CatalogToReplica::Confirmed(entry), None);
+            }
+        }
+        frontends.send_new_values(ledger, now);
+        self.waits_changed.notify_waiters();
+    }
+
+    /// Lets a new lookup of the stock `name`, or with `None` of a list, wait for the announced entry that it needs. That
+    /// takes about one lease at most. Returns the entry, which the caller must pass to the ledger when it reads.
+    pub(crate) async fn await_announced(&self, name: Option<StockName>) -> Option<LogPosition> {
+        let entry = self.read().entry_to_await(name)?;
+        loop {
+            // Subscribe before the check, or a change between the check and the wait would be missed.
+            let changed = self.waits_changed.notified();
+            let serving = self.read().serving_after(Some(entry), self.clock.now());
+            if serving != Serving::Awaits(entry) {
+                return Some(entry);
+            }
+            changed.await;
+        }
+    }
+
     /// Builds the reply that tells the leader up to which log index the copy is stored and visible to lookups.
     fn reply(&self) -> PublishReply {
         self.read().reply(self.clock.now())
@@ -144,6 +193,7 @@ impl Catalog {
         self.update(|ledger, frontends, now| {
             frontends.tick(now);
             ledger.tick(now);
+            self.send_due(ledger, frontends, now);
         });
     }
 
@@ -315,13 +365,10 @@ impl Catalog {
         let mut span = None;
         // Step 1: make the change pending, and send an invalidation to each frontend that may cache its stocks.
         let waits_for_acks = self.update(|ledger, frontends, now| {
-            let invalidations = ledger.begin(change);
-            let context = RequestContext::current().filter(|_| !invalidations.is_empty());
-            span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
-            let context = context.map(|context| context.within(span.as_ref()));
+            span = frontends.invalidate(ledger.begin(change));
             let awaited = ledger.awaited(now);
             let waits_for_acks = !awaited.is_empty();
-            frontends.invalidate(invalidations, awaited, context.as_ref(), now);
+            frontends.begin_waits(awaited, now);
             waits_for_acks
         });
         // Step 2: try to expose the change, and sleep until the next acknowledgement or lease end if that fails.
@@ -330,7 +377,7 @@ impl Catalog {
             let advance = self.update(|ledger, frontends, now| {
                 let advance = ledger.advance(now);
                 frontends.end_waits(ledger, now);
-                frontends.send_prefetches(ledger);
+                self.send_due(ledger, frontends, now);
                 advance
             });
             let now = self.clock.now();

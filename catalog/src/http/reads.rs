@@ -15,6 +15,7 @@ use bazaar_protocol::{
         stock_list::{StockList, StockPageQuery},
     },
     internal::headers,
+    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     ApiFailure, JsonResponse, Query,
@@ -66,6 +67,7 @@ pub(super) async fn lookup(
     stock_response(&app, &name, query.consistency, |stock| {
         JsonResponse(Data { data: StockView::from(stock) }).into_response()
     })
+    .await
 }
 
 /// `GET /query?stock_name=X`, the legacy form.
@@ -78,18 +80,20 @@ pub(super) async fn query(
         let quantity = stock.quantity();
         axum::Json(Data { data: LegacyStock { stock_name: name, price, trade_volume, quantity } }).into_response()
     })
+    .await
 }
 
 /// Looks up a stock and builds the response with its headers. `body` renders the stock in the current or the legacy
 /// form.
-fn stock_response(
+async fn stock_response(
     app: &AppState,
     name: &str,
     consistency: Option<Consistency>,
     body: impl FnOnce(&Stock) -> Response,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(name)?;
-    let reading = app.catalog.read().peek(name, app.catalog.clock.now());
+    let awaited = await_announced(app, Some(name), consistency).await;
+    let reading = app.catalog.read().peek(name, awaited, app.catalog.clock.now());
     let cluster = app.replicas.cluster();
     let extra = read_headers(&reading, consistency)?;
     let mut response = match &reading.value {
@@ -131,8 +135,9 @@ pub(super) async fn list(
 ) -> Result<Response, ApiFailure> {
     let page = page.page()?;
     let is_page = page.is_some();
+    let awaited = await_announced(&app, None, query.consistency).await;
     let respond = move || {
-        let reading = app.catalog.read().list(page.as_ref(), app.catalog.clock.now());
+        let reading = app.catalog.read().list(page.as_ref(), awaited, app.catalog.clock.now());
         let cluster = app.replicas.cluster();
         let extra = read_headers(&reading, query.consistency)?;
         Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_deref()))
@@ -160,6 +165,15 @@ pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));
     }
     Ok((StatusCode::OK, "ready\n"))
+}
+
+/// Waits for the announced entry that a lookup needs, and returns it. A client that accepts an old value needs none.
+async fn await_announced(
+    app: &AppState,
+    name: Option<StockName>,
+    consistency: Option<Consistency>,
+) -> Option<LogPosition> {
+    if consistency == Some(Consistency::Stale) { None } else { app.catalog.await_announced(name).await }
 }
 
 /// Checks that the client may be given `reading`, and returns the headers that say how current it is. A value that may

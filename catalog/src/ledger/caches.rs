@@ -4,15 +4,24 @@
 //! an invalidation has taken effect before any lease or value that was sent after it, whether it was acknowledged or
 //! not. Only the leases that were sent *before* it can still allow the old value, and a change waits for just those.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bazaar_protocol::{MonotonicTime, internal::InvalidatedStocks};
+use bazaar_protocol::{
+    MonotonicTime,
+    internal::{InvalidatedStocks, Wait},
+};
 use bazaar_shop::StockName;
-
-use super::StockUpdate;
 
 /// Identifies one link from a frontend, and the cache that belongs to that link. A new link gets a new id.
 pub type CacheId = u64;
+
+/// An invalidation that a frontend has not acknowledged yet.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Unacknowledged {
+    stocks: InvalidatedStocks,
+    /// When the leases end that were granted before the invalidation. Until then, the cache may return its stocks.
+    until: MonotonicTime,
+}
 
 /// The catalog's record of one frontend's cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -21,12 +30,14 @@ pub(super) struct RemoteCache {
     pub(super) lease_end: MonotonicTime,
     /// The stocks that the cache may hold: those that were sent to it and not invalidated since.
     pub(super) stocks: BTreeSet<StockName>,
-    /// The number of invalidations that the frontend has not acknowledged yet.
-    unacknowledged: u64,
-    /// Until this time, the pending change waits for the frontend's acknowledgement. Zero if the change does not wait.
-    awaited_until: MonotonicTime,
+    /// The invalidations that the frontend has not acknowledged yet, oldest first, without the `expired` ones.
+    unacknowledged: VecDeque<Unacknowledged>,
+    /// The number of earlier invalidations that are not acknowledged either, but whose leases have ended.
+    expired: u64,
     /// The stocks whose new values the frontend wants as soon as they are exposed.
     pub(super) prefetch: Vec<StockName>,
+    /// What the frontend's lookups wait for, and whether it wants to cache each result.
+    pub(super) waits: BTreeMap<Wait, bool>,
     /// Whether the link has closed. The record is then kept only until `lease_end`.
     is_closed: bool,
 }
@@ -60,22 +71,22 @@ impl Caches {
         if let Some(cache) = self.by_id.get_mut(&id) {
             cache.is_closed = true;
             cache.prefetch.clear();
+            cache.waits.clear();
         }
     }
 
-    /// Returns an invalidation for each cache that may hold a stock of `update`, and records that the change now waits
-    /// for those caches.
-    pub(super) fn invalidate(&mut self, update: &StockUpdate) -> Vec<(CacheId, InvalidatedStocks)> {
+    /// Returns an invalidation for each cache that may hold one of the `changing` stocks, and records it as
+    /// unacknowledged.
+    pub(super) fn invalidate(&mut self, changing: &InvalidatedStocks) -> Vec<(CacheId, InvalidatedStocks)> {
         let mut invalidations = Vec::new();
         for (id, cache) in self.by_id.iter_mut().filter(|(_, cache)| !cache.stocks.is_empty()) {
-            let stocks = match update {
-                // Any stock may differ in a new inventory, or be missing from it.
-                StockUpdate::All(_) => {
+            let stocks = match changing {
+                InvalidatedStocks::All => {
                     cache.stocks.clear();
                     InvalidatedStocks::All
                 }
-                StockUpdate::Changed(stocks) => {
-                    let mut names: Vec<StockName> = stocks.iter().map(|stock| stock.name).collect();
+                InvalidatedStocks::Named(names) => {
+                    let mut names = names.clone();
                     // Keep the names that this cache may hold, and strike them from its record at the same time.
                     names.retain(|name| cache.stocks.remove(name));
                     if names.is_empty() {
@@ -84,30 +95,40 @@ impl Caches {
                     InvalidatedStocks::Named(names)
                 }
             };
-            cache.unacknowledged += 1;
             // Later renewals do not extend the wait, so a frontend can delay a change by one lease at most.
-            cache.awaited_until = cache.lease_end;
+            cache.unacknowledged.push_back(Unacknowledged { stocks: stocks.clone(), until: cache.lease_end });
             invalidations.push((*id, stocks));
         }
         invalidations
     }
 
-    /// Records one acknowledgement from a cache. When none is missing any more, the change stops waiting for that
-    /// cache.
+    /// Records one acknowledgement from a cache. Acknowledgements come in order, so it is for the oldest invalidation.
     pub(super) fn acknowledge(&mut self, id: CacheId) {
         let cache = self.get(id);
-        cache.unacknowledged = cache.unacknowledged.saturating_sub(1);
-        // Acknowledgements come in order, and the invalidation of the pending change was sent last. So that
-        // invalidation is acknowledged only when none is outstanding.
-        if cache.unacknowledged == 0 {
-            cache.awaited_until = MonotonicTime::ZERO;
+        if cache.expired > 0 {
+            cache.expired -= 1;
+        } else {
+            cache.unacknowledged.pop_front();
         }
     }
 
-    /// The caches that may still return a value from before the pending change. Each comes with the time at which its
-    /// lease for that value ends.
-    pub(super) fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (CacheId, MonotonicTime)> {
-        self.by_id.iter().map(|(id, cache)| (*id, cache.awaited_until)).filter(move |(_, until)| *until > now)
+    /// The caches that may still return an invalidated stock for which `is_changing` holds. Each comes with the time at
+    /// which its lease for such values ends.
+    ///
+    /// All unacknowledged invalidations count, and not only the last one: a stock that an announcement has invalidated
+    /// is not named again when its change follows.
+    pub(super) fn awaited(
+        &self,
+        is_changing: impl Fn(StockName) -> bool,
+        now: MonotonicTime,
+    ) -> impl Iterator<Item = (CacheId, MonotonicTime)> {
+        self.by_id.iter().filter_map(move |(id, cache)| {
+            let newest = cache.unacknowledged.iter().rfind(|sent| match &sent.stocks {
+                InvalidatedStocks::All => true,
+                InvalidatedStocks::Named(names) => names.iter().any(|name| is_changing(*name)),
+            })?;
+            if newest.until > now { Some((*id, newest.until)) } else { None }
+        })
     }
 
     /// Cleans up after leases that have ended by `now`. The record of a closed link is removed once its lease is over,
@@ -115,13 +136,13 @@ impl Caches {
     pub(super) fn forget_past(&mut self, now: MonotonicTime) {
         self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
         for cache in self.by_id.values_mut() {
-            assert!(cache.awaited_until <= cache.lease_end, "a change waits only for a lease that was granted");
+            while cache.unacknowledged.pop_front_if(|sent| sent.until <= now).is_some() {
+                cache.expired += 1;
+            }
             // All times in the past mean the same: "over". Setting them to zero changes no behaviour, but lets the
             // model checker (a test that explores all states) recognise states that differ only in such times.
-            for time in [&mut cache.lease_end, &mut cache.awaited_until] {
-                if *time <= now {
-                    *time = MonotonicTime::ZERO;
-                }
+            if cache.lease_end <= now {
+                cache.lease_end = MonotonicTime::ZERO;
             }
         }
     }

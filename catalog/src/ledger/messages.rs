@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_protocol::{MonotonicTime, internal::InventorySnapshot};
+use bazaar_protocol::{
+    MonotonicTime,
+    internal::{InvalidatedStocks, InventorySnapshot},
+};
 use bazaar_shop::{Stock, StockChange, StockName};
 
 /// The inventory as stored on disk.
@@ -55,6 +58,14 @@ pub enum StockUpdate {
 }
 
 impl StockUpdate {
+    /// The stocks that no cache may keep. Any stock may differ in a new inventory, or be missing from it.
+    pub(super) fn invalidates(&self) -> InvalidatedStocks {
+        match self {
+            Self::Changed(stocks) => InvalidatedStocks::Named(stocks.iter().map(|stock| stock.name).collect()),
+            Self::All(_) => InvalidatedStocks::All,
+        }
+    }
+
     /// Whether this update may change the stock `name`. A whole inventory may change any stock.
     pub(super) fn contains(&self, name: StockName) -> bool {
         match self {

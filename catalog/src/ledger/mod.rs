@@ -13,6 +13,7 @@
 //! - `incoming.rs` checks what the leader publishes.
 //! - `grants.rs` keeps the leases that the catalog has from the leader.
 //! - `caches.rs` keeps the lease of each frontend, and the names of the stocks that its cache may hold.
+//! - `announcements.rs` keeps the stocks that entries are about to change, so that caches can drop them early.
 //!
 //! # Invariants
 //!
@@ -26,6 +27,7 @@
 //! - A change is exposed only when every frontend that may have cached one of its stocks has acknowledged the
 //!   invalidation, or when the leases that this frontend had before are over (R8).
 //! - The copy only moves forward (R9), unless the leader finds that it does not match the log (R11).
+//! - An announced stock enters no cache. Once the announcement is confirmed, its lookups wait for the entry (R12).
 //!
 //! # An example
 //!
@@ -42,6 +44,7 @@
 //!
 //! Begin reading at [`Ledger::begin`] and [`Ledger::advance`].
 
+mod announcements;
 mod caches;
 mod grants;
 mod incoming;
@@ -56,10 +59,14 @@ use bazaar_protocol::{
     MonotonicTime,
     api::stock_list::{StockList, StockPage},
     config::LeaseConfig,
-    internal::{Fetch, InvalidatedStocks, LeaseGrant, PublishReply},
+    internal::{
+        Announcement, AwaitedReading, Fetch, InvalidatedStocks, LeaseGrant, PREFETCHES_MAX, PublishReply, Wait,
+    },
+    status::raft_view::LogPosition,
 };
 use bazaar_shop::{Stock, StockName, digest::StocksChecksum};
 
+use announcements::Announcements;
 pub use bazaar_protocol::internal::{Reading, Serving};
 pub use caches::CacheId;
 use caches::Caches;
@@ -81,6 +88,8 @@ pub struct Ledger {
     checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
+    /// The entries that are announced but not exposed yet.
+    announcements: Announcements,
     /// The leases that the catalog has from the leader.
     grants: Grants,
     /// The lease of each frontend, and the stocks that its cache may hold.
@@ -102,6 +111,7 @@ impl Ledger {
             checksum: StocksChecksum::of(copy.stocks.values()),
             stocks: copy.stocks,
             pending: None,
+            announcements: Announcements::default(),
             grants: Grants::default(),
             caches: Caches::default(),
             silent_until: now.plus(silence),
@@ -158,6 +168,26 @@ impl Ledger {
         self.caches.by_id.remove(&cache);
     }
 
+    /// Records that an entry is about to change some stocks, and returns the invalidations to send. A later
+    /// [`Self::take_confirmations`] tells when they have taken effect.
+    pub fn announce(&mut self, announcement: Announcement) -> Vec<(CacheId, InvalidatedStocks)> {
+        match self.announcements.add(announcement, self.exposed) {
+            Some(open) => self.caches.invalidate(&InvalidatedStocks::Named(open.stocks.clone())),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the announced entries whose stocks no cache can return any more, for the leader. From now on, lookups of
+    /// those stocks wait (lease rule R12).
+    pub fn take_confirmations(&mut self, now: MonotonicTime) -> Vec<LogPosition> {
+        if now < self.silent_until {
+            // Frontends that this process does not know may have any stock in their caches (lease rule R6).
+            return Vec::new();
+        }
+        let is_cached = |open: &Announcement| self.caches.awaited(|name| open.contains(name), now).next().is_some();
+        self.announcements.confirm(is_cached, now)
+    }
+
     /// Makes a checked and stored change the pending one. A later [`Self::advance`] exposes it.
     ///
     /// Returns the invalidations to send. Frontends without a lease get them too, because they keep their cached stocks
@@ -169,7 +199,7 @@ impl Ledger {
         assert!(self.pending.is_none(), "a change is exposed before the next one begins");
         assert!(change.through >= self.applied, "the copy never moves back");
         self.applied = change.through;
-        let invalidations = self.caches.invalidate(&change.update);
+        let invalidations = self.caches.invalidate(&change.update.invalidates());
         self.pending = Some(change.update);
         invalidations
     }
@@ -184,6 +214,8 @@ impl Ledger {
         self.silent_until = now.plus(self.leases.granted(self.leases.ttl()));
         self.applied = 0;
         self.exposed = 0;
+        // Their terms and indexes are those of the other log, so they might never end.
+        self.announcements = Announcements::default();
         Change::to_empty()
     }
 
@@ -191,13 +223,21 @@ impl Ledger {
     /// wants; [`Self::take_prefetches`] returns them once the change is exposed.
     pub fn acknowledge(&mut self, cache: CacheId, prefetch: Vec<StockName>) {
         self.caches.acknowledge(cache);
-        self.caches.get(cache).prefetch = prefetch;
+        let wanted = &mut self.caches.get(cache).prefetch;
+        wanted.extend(prefetch);
+        // A stock that is left out here costs only a cache miss.
+        wanted.truncate(PREFETCHES_MAX);
     }
 
     /// Returns the caches that hold up the pending change: their frontends have not acknowledged its invalidation, and
     /// still have a lease from before it.
     pub fn awaited(&self, now: MonotonicTime) -> Vec<CacheId> {
-        self.caches.awaited(now).map(|(cache, _)| cache).collect()
+        self.caches.awaited(|name| self.is_pending(name), now).map(|(cache, _)| cache).collect()
+    }
+
+    /// Whether the pending change, if there is one, may change this stock.
+    fn is_pending(&self, name: StockName) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.contains(name))
     }
 
     /// Makes the pending change visible to lookups, if no frontend can return the old values any more (lease rule R8).
@@ -213,13 +253,14 @@ impl Ledger {
             // answer from their caches under earlier leases, so wait until those have ended (lease rule R6).
             return Advance::Waits(self.silent_until);
         }
-        if let Some(first_end) = self.caches.awaited(now).map(|(_, until)| until).min() {
+        if let Some(first_end) = self.caches.awaited(|name| self.is_pending(name), now).map(|(_, until)| until).min() {
             // Some frontend has not acknowledged its invalidation, and still has a lease. If lookups returned the new
             // value now, a client could see it and then the old one from that cache. So wait, and check again when the
             // first of these leases ends.
             return Advance::Waits(first_end);
         }
         self.exposed = self.applied;
+        self.announcements.end_through(self.exposed);
         match self.pending.take().expect("a change is pending") {
             StockUpdate::Changed(stocks) => {
                 for stock in stocks {
@@ -236,17 +277,19 @@ impl Ledger {
     }
 
     /// Returns the new values that each frontend has asked for, and records that its cache holds them. Returns nothing
-    /// while a change is pending.
+    /// while a change is pending, and keeps back the stocks that are announced.
     pub fn take_prefetches(&mut self) -> Vec<(CacheId, Vec<Stock>)> {
         if self.pending.is_some() {
             return Vec::new();
         }
         let mut prefetches = Vec::new();
         for (id, cache) in self.caches.by_id.iter_mut().filter(|(_, cache)| !cache.prefetch.is_empty()) {
-            let stocks: Vec<Stock> =
-                cache.prefetch.drain(..).filter_map(|name| self.stocks.get(&name).copied()).collect();
+            let settled = cache.prefetch.extract_if(.., |name| !self.announcements.contains(*name));
+            let stocks: Vec<Stock> = settled.filter_map(|name| self.stocks.get(&name).copied()).collect();
             cache.stocks.extend(stocks.iter().map(|stock| stock.name));
-            prefetches.push((*id, stocks));
+            if !stocks.is_empty() {
+                prefetches.push((*id, stocks));
+            }
         }
         prefetches
     }
@@ -299,32 +342,94 @@ impl Ledger {
     }
 
     /// Looks up a stock for a frontend. If the frontend may cache the result, this records that its cache holds the
-    /// stock, so that the next change of the stock invalidates it.
+    /// stock, so that the next change of the stock invalidates it. If the lookup must wait, a later
+    /// [`Self::take_awaited`] returns its result.
     pub fn fetch(&mut self, cache: CacheId, fetch: Fetch, now: MonotonicTime) -> Reading<Option<Stock>> {
-        let reading = self.peek(fetch.name, now);
-        // While a change of this stock is pending, lookups still return the old value, and the invalidations have been
-        // sent already. Nothing would remove that value from the cache again, so the frontend must not cache it (lease
-        // rule R8).
-        let is_changing = self.pending.as_ref().is_some_and(|pending| pending.contains(fetch.name));
-        let cacheable = fetch.for_cache && reading.value.is_some() && !is_changing;
+        self.fetch_after(cache, fetch, self.entry_to_await(Some(fetch.name)), now)
+    }
+
+    /// Returns the results of the frontends' lookups that need not wait any longer.
+    pub fn take_awaited(&mut self, now: MonotonicTime) -> BTreeMap<CacheId, Vec<AwaitedReading>> {
+        let waiting = self.caches.by_id.iter_mut().filter(|(_, cache)| !cache.waits.is_empty());
+        let waiting: Vec<_> = waiting.map(|(id, cache)| (*id, std::mem::take(&mut cache.waits))).collect();
+        let mut results: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (cache, waits) in waiting {
+            for (wait, for_cache) in waits {
+                // If the lookup must still wait, this records the same wait again.
+                let reading = self.fetch_after(cache, Fetch { name: wait.name, for_cache }, Some(wait.entry), now);
+                if reading.serving != Serving::Awaits(wait.entry) {
+                    results.entry(cache).or_default().push((wait, reading));
+                }
+            }
+        }
+        results
+    }
+
+    /// Like [`Self::fetch`], with `awaited` as in [`Self::peek`].
+    fn fetch_after(
+        &mut self,
+        cache: CacheId,
+        Fetch { name, for_cache }: Fetch,
+        awaited: Option<LogPosition>,
+        now: MonotonicTime,
+    ) -> Reading<Option<Stock>> {
+        let reading = self.peek(name, awaited, now);
+        if let Serving::Awaits(entry) = reading.serving {
+            *self.caches.get(cache).waits.entry(Wait { entry, name }).or_default() |= for_cache;
+        }
+        // While a change of this stock is pending or announced, its invalidations have been sent already. Nothing would
+        // remove the old value from the cache in time, so the frontend must not cache it (lease rules R8 and R12).
+        let is_changing = self.is_pending(name) || self.announcements.contains(name);
+        let cacheable = for_cache && reading.value.is_some() && !is_changing;
         if cacheable {
-            self.caches.get(cache).stocks.insert(fetch.name);
+            self.caches.get(cache).stocks.insert(name);
         }
         Reading { cacheable, ..reading }
     }
 
-    /// Looks up a stock for a reader that will not cache the result.
-    pub fn peek(&self, name: StockName, now: MonotonicTime) -> Reading<Option<Stock>> {
-        Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving: self.serving(now) }
+    /// Looks up a stock for a reader that will not cache the result. `awaited` is what [`Self::entry_to_await`]
+    /// returned when the lookup arrived.
+    pub fn peek(&self, name: StockName, awaited: Option<LogPosition>, now: MonotonicTime) -> Reading<Option<Stock>> {
+        let serving = self.serving_after(awaited, now);
+        Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving }
     }
 
-    /// Reads a page of the exposed stocks, or all of them.
-    pub fn list(&self, page: Option<&StockPage>, now: MonotonicTime) -> Reading<StockList> {
+    /// Reads a page of the exposed stocks, or all of them. `awaited` is as in [`Self::peek`].
+    pub fn list(
+        &self,
+        page: Option<&StockPage>,
+        awaited: Option<LogPosition>,
+        now: MonotonicTime,
+    ) -> Reading<StockList> {
         let stocks = match page {
             Some(page) => page.select(self.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
             None => StockList::all(self.stocks.values()),
         };
-        Reading { value: stocks, index: self.exposed, cacheable: false, serving: self.serving(now) }
+        let serving = self.serving_after(awaited, now);
+        Reading { value: stocks, index: self.exposed, cacheable: false, serving }
+    }
+
+    /// The announced entry, if any, for which a lookup that arrives now must wait, because the leader may have answered
+    /// its trades already (lease rule R12). `name` is the stock, or `None` for a list.
+    ///
+    /// Ask only once for each lookup, or a stock that is traded all the time would starve it. That is enough: trades
+    /// whose announcements are confirmed later were not answered before the lookup began.
+    pub fn entry_to_await(&self, name: Option<StockName>) -> Option<LogPosition> {
+        self.announcements.newest_confirmed(name)
+    }
+
+    /// Like [`Self::serving`], for a lookup to which [`Self::entry_to_await`] has returned `awaited`.
+    pub fn serving_after(&self, awaited: Option<LogPosition>, now: MonotonicTime) -> Serving {
+        let serving = self.serving(now);
+        if serving == Serving::Yes
+            && let Some(entry) = awaited
+            && let Some(since) = self.announcements.confirmed_at(entry)
+        {
+            // An entry that no quorum stores can stay open for any time. So after a while, its lookups are refused
+            // instead, and the frontends ask the leader.
+            return if now.since(since) < self.leases.ttl() { Serving::Awaits(entry) } else { Serving::Behind };
+        }
+        serving
     }
 
     /// Builds the reply that tells the leader how far the copy is applied and exposed. While the catalog waits for

@@ -27,6 +27,6 @@ impl Ledger {
 impl Hash for Ledger {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.applied, self.exposed, self.silent_until).hash(state);
-        (&self.stocks, &self.pending, &self.grants, &self.caches).hash(state);
+        (&self.stocks, &self.pending, &self.announcements, &self.grants, &self.caches).hash(state);
     }
 }

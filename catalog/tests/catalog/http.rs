@@ -8,7 +8,7 @@ use std::{
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind,
     config::{AuthConfig, TlsConfig},
-    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch, Submitted},
+    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch, Serving, Submitted},
     limits::PAGE_STOCKS_MAX,
 };
 use bazaar_server::{
@@ -429,5 +429,46 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
             }
         }
     }
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
+    // A wait ends after one TTL. This one survives any stall that the link survives.
+    let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_listed().await;
+    let name = StockName::new("GameStart").unwrap();
+    let fetch = FrontendToCatalog::Fetch(vec![Fetch { name, for_cache: true }]);
+    let mut link = catalog.connect().await;
+    link.send(&fetch, None);
+    link.receive().await.unwrap();
+
+    let entry = cluster.leader.announce(&[name]).await;
+    assert_eq!(link.receive().await.unwrap().0, CatalogToFrontend::Invalidate(InvalidatedStocks::Named(vec![name])));
+    link.send(&FrontendToCatalog::Acknowledge { prefetch: Vec::new() }, None);
+    assert_eq!(eventually("the catalog confirms", || async { *cluster.leader.confirmed.lock() }).await, entry);
+    link.send(&fetch, None);
+    let Some((CatalogToFrontend::Fetched(readings), _)) = link.receive().await else { panic!("no stocks") };
+    assert_eq!(readings[0].serving, Serving::Awaits(entry));
+
+    let paths = ["/stocks/GameStart", "/query?stock_name=GameStart", "/stocks", "/stocks?prefix=G"];
+    let http = bazaar_server::Caller::new();
+    let get = async |path| http.http().get(format!("{}{path}", catalog.url)).send().await.unwrap();
+    let trade = async {
+        // These two do not wait. They are sent after the others, which have therefore arrived before the trade.
+        assert_eq!(body(get("/stocks/GameStart?consistency=stale").await).await["data"]["quantity"], 100);
+        assert_eq!(body(get("/stocks/BoarCo").await).await["data"]["quantity"], 10);
+        cluster.leader.buy("GameStart", 30).await
+    };
+    let (responses, _) = tokio::join!(biased; futures::future::join_all(paths.map(|path| get(path))), trade);
+    for (path, response) in paths.iter().zip(responses) {
+        let text = response.text().await.unwrap();
+        assert!(text.contains(r#""quantity":70"#), "{path}: {text}");
+    }
+    let Some((CatalogToFrontend::Awaited(readings), _)) = link.receive().await else { panic!("no new value") };
+    let [(wait, reading)] = &readings[..] else { panic!("{readings:?}") };
+    assert_eq!((wait.entry, reading.serving, reading.value.unwrap().on_hand), (entry, Serving::Yes, 70));
     catalog.stop().await;
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, RunningCatalog};
+use crate::support::{Cluster, RunningCatalog, eventually};
 
 /// More than twice any of the limits.
 const STOCKS: usize = 2 * PAGE_STOCKS_MAX + 1;
@@ -98,6 +98,24 @@ async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation
         assert!(stocks.iter().all(|stock| stock.on_hand == on_hand));
         publish.await.unwrap();
     }
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_announcement_invalidates_every_stock_and_their_lookups_fail_if_the_entry_never_comes() {
+    let (cluster, catalog, _folder) = with_many_stocks().await;
+    let names = names();
+    let mut link = catalog.connect().await;
+    for part in names.chunks(FETCHES_MAX) {
+        link.send(&FrontendToCatalog::Fetch(part.iter().map(|&name| Fetch { name, for_cache: true }).collect()), None);
+        receive(&mut link).await.unwrap();
+    }
+    cluster.leader.announce(&names).await;
+    assert_eq!(receive(&mut link).await, Some(CatalogToFrontend::Invalidate(InvalidatedStocks::Named(names.clone()))));
+    eventually("the catalog confirms", || async { *cluster.leader.confirmed.lock() }).await;
+    let refusal = timeout(WAIT_MAX, catalog.get(&format!("/stocks/{}", names[STOCKS - 1]))).await.unwrap();
+    let text = refusal.text().await.unwrap();
+    assert!(text.contains("catalog_unavailable") && text.contains("has not caught up with the order leader"), "{text}");
     catalog.stop().await;
 }
 

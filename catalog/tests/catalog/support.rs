@@ -23,9 +23,10 @@ use bazaar_protocol::{
     api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
-        CacheHello, CatalogHello, CatalogToFrontend, CatalogToReplica, ClientHello, FrontendToCatalog, LeaseGrant,
-        Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
+        Announcement, CacheHello, CatalogHello, CatalogToFrontend, CatalogToReplica, ClientHello, FrontendToCatalog,
+        LeaseGrant, Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
     },
+    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     ApiFailure, Caller, HttpLimits,
@@ -79,6 +80,8 @@ pub(crate) struct FakeLeader {
     lease: Duration,
     stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
+    /// The last entry whose announcement the catalog has confirmed.
+    pub(crate) confirmed: Mutex<Option<LogPosition>>,
     /// The names in each request with listing changes.
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
     /// The answers to the next requests with listing changes, which are then not executed.
@@ -99,6 +102,15 @@ impl FakeLeader {
         let mut stocks = self.stocks.lock();
         let stock = rule(stocks.get(&name))?;
         Ok(StockChange { previous_version: stocks.insert(name, stock).map(|before| before.version), stock })
+    }
+
+    /// Announces that the next entry will change these stocks, and returns that entry. The names must be sorted.
+    pub(crate) async fn announce(&self, names: &[StockName]) -> LogPosition {
+        let entry = LogPosition { term: 1, index: self.committed.load(Ordering::SeqCst) + 1 };
+        let catalog = self.catalog.lock().await;
+        let (link, _) = catalog.as_ref().unwrap();
+        link.send(&ReplicaToCatalog::Announce(Announcement { entry, stocks: names.to_vec() }), None);
+        entry
     }
 
     /// Commits and publishes a purchase.
@@ -181,6 +193,7 @@ async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Res
                     link.offer(&ReplicaToCatalog::Granted { asked_at, grant: leader.grant() });
                 }
                 CatalogToReplica::Renew { .. } => {}
+                CatalogToReplica::Confirmed(entry) => *leader.confirmed.lock() = Some(entry),
             }
         }
     });
@@ -305,6 +318,7 @@ impl Cluster {
             lease: Duration::from_millis(lease_ms),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
+            confirmed: Mutex::default(),
             listed: Mutex::default(),
             answers: Mutex::default(),
             hangs_up: AtomicBool::new(false),

@@ -29,6 +29,7 @@ use crate::{
     error::{ApiError, CommitStatus, ErrorKind},
     limits::INTERNAL_BODY_BYTES_MAX,
     query::{Query, QueryResult},
+    status::raft_view::LogPosition,
 };
 
 /// A kind of link. The implementing type is what the dialer says about itself in the handshake.
@@ -149,6 +150,23 @@ impl PublishBatch {
     }
 }
 
+/// A message from the leader to the catalog, with the stocks that an entry is expected to change. The leader sends it
+/// while it replicates the entry, so that the caches drop these stocks in the meantime (lease rule R12).
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Announcement {
+    /// An entry of the sender's own term. It may never be committed.
+    pub entry: LogPosition,
+    /// Sorted by name.
+    pub stocks: Vec<StockName>,
+}
+
+impl Announcement {
+    /// Whether `name` is one of the announced stocks.
+    pub fn contains(&self, name: StockName) -> bool {
+        self.stocks.binary_search(&name).is_ok()
+    }
+}
+
 /// All stocks at one log index. The leader sends this when a batch cannot bring the catalog's copy up to date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventorySnapshot {
@@ -195,6 +213,8 @@ pub enum CatalogToReplica {
     /// The response to a batch or an inventory. The leader subtracts `waited_for_frontends` when it judges whether the
     /// catalog is slow.
     Published { reply: PublishReply, waited_for_frontends: Duration },
+    /// Confirms the announcement of this entry: no cache has its stocks any more, and their lookups wait for the entry.
+    Confirmed(LogPosition),
 }
 
 /// What the leader sends over the catalog's connection. At most one batch or inventory is in flight.
@@ -215,6 +235,9 @@ pub enum ReplicaToCatalog {
     /// Tells the catalog to empty its copy, which does not match the leader's log (lease rule R11). The catalog replies
     /// as it does to a batch.
     DiscardCopy,
+    /// The catalog replies with [`CatalogToReplica::Confirmed`], unless the announcement has ended before that. Several
+    /// can be in flight, also beside a batch.
+    Announce(Announcement),
 }
 
 /// The body of `POST /admin/join`, with which the leader tells a new replica the cluster that it joins.
@@ -307,10 +330,23 @@ pub enum CatalogToFrontend {
     Renewed { asked_at: Duration, lease: Option<Duration>, serving: Serving },
     /// The frontend must drop these stocks from its cache, and then acknowledge that.
     Invalidate(InvalidatedStocks),
-    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
+    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order. If a reading has
+    /// [`Serving::Awaits`], a second one follows in [`Self::Awaited`].
     Fetched(Vec<Reading<Option<Stock>>>),
     /// The new values of invalidated stocks, including removed ones.
     Prefetched(Vec<Stock>),
+    /// The final readings for lookups that have waited. All lookups with the same [`Wait`] share one.
+    Awaited(Vec<AwaitedReading>),
+}
+
+/// A wait that is over, with the result for its lookups.
+pub type AwaitedReading = (Wait, Reading<Option<Stock>>);
+
+/// What a lookup waits for: the value of a stock after an announced entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Wait {
+    pub entry: LogPosition,
+    pub name: StockName,
 }
 
 /// The stocks that a frontend must drop from its cache, because they are about to change.
@@ -361,8 +397,11 @@ pub enum Serving {
     Silent,
     /// The catalog has no valid lease.
     NoLease,
-    /// The catalog has a lease, but may not use it until it has exposed the log index that the lease names.
+    /// The catalog has a lease, but may not use it until it has exposed the log index that the lease names. Or
+    /// the lookup needs an announced entry that is overdue.
     Behind,
+    /// This announced entry may have changed what was read, so the lookup must wait for it (lease rule R12).
+    Awaits(LogPosition),
 }
 
 impl Serving {
@@ -377,7 +416,9 @@ impl Serving {
             Self::NoLease => {
                 (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be old")
             }
-            Self::Behind => (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet"),
+            Self::Behind | Self::Awaits(_) => {
+                (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet")
+            }
         };
         let message = format!("{message}; try again, or add consistency=stale to accept an old value");
         Err(ApiError { stale_available: true, ..ApiError::new(kind, message) })

@@ -52,6 +52,7 @@ pub(crate) enum Consistency {
 #[derive(Debug)]
 pub(crate) struct QueuedFetch {
     pub(crate) fetch: Fetch,
+    pub(crate) consistency: Consistency,
     pub(crate) context: Option<RequestContext>,
     pub(crate) reply: oneshot::Sender<Reading<Option<Arc<StockResponse>>>>,
 }
@@ -117,7 +118,7 @@ impl CatalogClient {
             return Err(unavailable(&"not connected"));
         }
         let (reply, response) = oneshot::channel();
-        let queued = QueuedFetch { fetch, context: RequestContext::current(), reply };
+        let queued = QueuedFetch { fetch, consistency, context: RequestContext::current(), reply };
         self.fetches.try_send(queued).map_err(|_| unavailable(&"too many lookups are waiting"))?;
         let reading = response.await.map_err(|_| unavailable(&"not connected"))?;
         // Decide whether the value must be marked as stale, or fail if the lookup cannot use it. `serving.check()`

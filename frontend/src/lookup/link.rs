@@ -4,7 +4,7 @@
 //! slow response can never put an old quantity back after its invalidation (rule R7 in `docs/internals/leases.md`).
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -12,7 +12,9 @@ use std::{
 
 use bazaar_protocol::{
     MonotonicTime,
-    internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading},
+    internal::{
+        CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading, Serving, Wait,
+    },
 };
 use bazaar_server::{
     RequestContext, RequestId,
@@ -24,7 +26,11 @@ use bazaar_shop::Stock;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::lookup::{Lookups, cache::StockResponse, catalog_client::QueuedFetch};
+use crate::lookup::{
+    Lookups,
+    cache::StockResponse,
+    catalog_client::{Consistency, QueuedFetch},
+};
 
 /// How long a stopping frontend waits for the catalog to confirm that it has left. Without a confirmation, the lease
 /// simply expires.
@@ -44,7 +50,7 @@ pub(crate) struct LinkTask {
     /// The address of the public listener.
     pub(crate) public: SocketAddr,
     pub(crate) renew_every: Duration,
-    /// Called for each invalidation.
+    /// Called whenever the catalog reports that a stock is changing or has changed.
     pub(crate) on_change: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -89,6 +95,8 @@ impl LinkTask {
         let wants_lease = knows_cluster && lookups.is_on();
         let mut renewals = ticks(self.renew_every);
         let mut in_flight = VecDeque::new();
+        // The lookups that wait for an announced entry. The catalog ends each wait within about one lease.
+        let mut waiting: HashMap<Wait, Vec<QueuedFetch>> = HashMap::new();
         let mut queued = Vec::new();
         let mut was_leased = false;
         loop {
@@ -128,14 +136,28 @@ impl LinkTask {
                     Some((CatalogToFrontend::Fetched(readings), _)) => {
                         // The catalog answers messages in order, so this reply belongs to the oldest one in flight.
                         let Some((fetches, _span)) = in_flight.pop_front() else { return };
-                        for (fetch, reading) in fetches.into_iter().zip(readings) {
-                            complete(lookups, fetch, &reading, link.cluster());
+                        for (lookup, reading) in fetches.into_iter().zip(readings) {
+                            match reading.serving {
+                                Serving::Awaits(entry) if lookup.consistency == Consistency::Current => {
+                                    waiting.entry(Wait { entry, name: lookup.fetch.name }).or_default().push(lookup);
+                                }
+                                _ => complete(lookups, lookup, &reading, link.cluster()),
+                            }
+                        }
+                    }
+                    Some((CatalogToFrontend::Awaited(readings), _)) => {
+                        for (wait, reading) in readings {
+                            for lookup in waiting.remove(&wait).unwrap_or_default() {
+                                complete(lookups, lookup, &reading, link.cluster());
+                            }
                         }
                     }
                     Some((CatalogToFrontend::Prefetched(stocks), _)) => {
                         for stock in &stocks {
                             lookups.change(|cache, _| cache.refill(stock, Some(Arc::clone(link.cluster()))));
                         }
+                        // If the change was announced, its invalidation came before the leader had applied it.
+                        (self.on_change)();
                     }
                 },
             }
@@ -187,7 +209,8 @@ mod tests {
     use axum::{Router, extract::Request, routing::get};
     use bazaar_protocol::{
         config::{ClusterConfig, ReadConsistency},
-        internal::{Fetch, PREFETCHES_MAX, Protocol, Serving},
+        internal::{Fetch, PREFETCHES_MAX, Protocol},
+        status::raft_view::LogPosition,
     };
     use bazaar_server::{
         Caller, Clock, HttpLimits,
@@ -277,7 +300,14 @@ mod tests {
         let (sender, queue) = mpsc::channel(count);
         let look_up = |&name| {
             let (reply, response) = oneshot::channel();
-            sender.try_send(QueuedFetch { fetch: Fetch { name, for_cache: true }, context: None, reply }).unwrap();
+            sender
+                .try_send(QueuedFetch {
+                    fetch: Fetch { name, for_cache: true },
+                    consistency: Consistency::Current,
+                    context: None,
+                    reply,
+                })
+                .unwrap();
             response
         };
         let responses = names.iter().map(look_up).collect();
@@ -303,6 +333,40 @@ mod tests {
         for (name, response) in names.iter().zip(responses) {
             let reading = timeout(WAIT_MAX, response).await.expect("a response in time").expect("a response");
             assert_eq!(reading.value.unwrap().stock.name, *name);
+        }
+    }
+
+    #[tokio::test]
+    async fn each_waiting_lookup_gets_the_value_after_its_own_entry_and_holds_up_no_other() {
+        let name = "A".parse().unwrap();
+        let entry = |index| LogPosition { term: 1, index };
+        let reading = |index, serving| Reading { value: Some(stock(name)), index, cacheable: false, serving };
+        // For each lookup: its consistency, the first reading, and the log index of the reading that it must get.
+        let cases = [
+            (Consistency::Current, Serving::Awaits(entry(2)), 2),
+            (Consistency::Current, Serving::Awaits(entry(2)), 2),
+            (Consistency::Current, Serving::Awaits(entry(3)), 3),
+            (Consistency::Stale, Serving::Awaits(entry(3)), 1),
+            (Consistency::Current, Serving::Yes, 1),
+        ];
+        let (sender, queue) = mpsc::channel(cases.len());
+        let mut responses = cases.map(|(consistency, _, expected)| {
+            let (reply, response) = oneshot::channel();
+            let fetch = Fetch { name, for_cache: true };
+            sender.try_send(QueuedFetch { fetch, consistency, context: None, reply }).unwrap();
+            (response, expected)
+        });
+        let (mut catalog, _lookups) = FakeCatalog::start(queue, 0).await;
+        catalog.expect_fetch(&cases.map(|_| name)).await;
+        let first = CatalogToFrontend::Fetched(cases.map(|(_, serving, _)| reading(1, serving)).into());
+        let later = |index| {
+            CatalogToFrontend::Awaited(vec![(Wait { entry: entry(index), name }, reading(index, Serving::Yes))])
+        };
+        for (index, message) in (1..).zip([first, later(2), later(3)]) {
+            catalog.0.send(&message, None);
+            for (response, _) in responses.iter_mut().filter(|(_, expected)| *expected == index) {
+                assert_eq!(timeout(WAIT_MAX, response).await.unwrap().unwrap().index, index);
+            }
         }
     }
 

@@ -115,6 +115,14 @@ impl Gate {
         self.changed.send_replace(());
     }
 
+    /// Releases the entries up to `index` before they are exposed. See [`Release::covered`].
+    pub fn covered(&self, index: u64) {
+        let is_news = self.lock().covered(index);
+        if is_news {
+            self.changed.send_replace(());
+        }
+    }
+
     /// The highest index that the catalog has reported as exposed.
     pub fn catalog_exposed(&self) -> u64 {
         self.lock().catalog_exposed()

@@ -33,12 +33,14 @@ pub struct Release {
     /// The highest index that the catalog has reported as exposed, which means that no cache has older values (R8).
     /// Such a report stays true in later terms.
     exposed: u64,
+    /// The highest index up to which every change is either exposed, or covered by a confirmed announcement (R12).
+    covered: u64,
 }
 
 impl Release {
     /// Starts as a replica that does not lead.
     pub fn new(config: LeaseConfig) -> Self {
-        Self { config, term: None, predecessors_until: MonotonicTime::ZERO, grants: Vec::new(), exposed: 0 }
+        Self { config, term: None, predecessors_until: MonotonicTime::ZERO, grants: Vec::new(), exposed: 0, covered: 0 }
     }
 
     /// Records that this replica has won the election for `term`. It must now wait for the leases of earlier leaders to
@@ -111,6 +113,17 @@ impl Release {
         self.exposed = self.exposed.max(index);
     }
 
+    /// Records that no lookup can miss the applied entries up to `index`, because the catalog has exposed each of their
+    /// changes, or has confirmed its announcement (R12). Returns whether that is news.
+    pub fn covered(&mut self, index: u64) -> bool {
+        // This stays true if the catalog restarts, for the same reason as a report of exposed entries.
+        let is_news = index > self.covered.max(self.exposed);
+        if is_news {
+            self.covered = index;
+        }
+        is_news
+    }
+
     /// The highest index that the catalog has reported to this replica as exposed.
     pub fn catalog_exposed(&self) -> u64 {
         self.exposed
@@ -122,8 +135,8 @@ impl Release {
     /// The result is at most `applied`, the last index that this replica has applied. Later leases have at least that
     /// floor, so they cannot take a release back.
     pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
-        // The catalog exposes an index only when no cache has older values. That holds no matter who leads.
-        let confirmed = self.exposed.min(applied);
+        // The catalog exposes or confirms only what no cache has older values of. That holds no matter who leads.
+        let confirmed = self.exposed.max(self.covered).min(applied);
         if self.term.is_none() || self.waits_for_predecessors(now) {
             // The catalog may hold a lease from another leader, and this replica does not know which state that lease
             // allows it to show. So only entries that the catalog has confirmed are released (lease rule R4).

@@ -12,10 +12,11 @@
 //! # The parts
 //!
 //! - [`publisher`] decides what to send to the catalog: the changed stocks, or the whole inventory.
+//! - [`announcer`] lets the caches drop an entry's stocks while it is replicated, so that it is released sooner.
 //! - [`lease`] records the granted leases, and computes up to which log index entries are released.
 //! - [`gate`] shares that result between tasks, and lets a response wait for it.
 //! - [`holder`] knows which catalog process is connected, and how much it has delayed trades.
-//! - [`task`] does the I/O on the catalog's link. `publisher` and `lease` do none, and never read a clock.
+//! - [`task`] does the I/O on the catalog's link. The first three do none, and never read a clock.
 //!
 //! # Example
 //!
@@ -37,9 +38,12 @@
 //! - R5: every response waits for the release of the entries that it shows. That includes reads.
 //! - R10: a catalog that delays trades gets no lease.
 //! - R11: the leader believes the catalog only if the checksum of its stocks matches the leader's own.
+//! - R12: an entry need not be exposed if the catalog has confirmed an announcement of all stocks that it has changed.
+//! - R13: a new leader's first announcement ends those of earlier leaders.
 //!
 //! Begin with [`lease::Release::released`].
 
+pub mod announcer;
 pub mod gate;
 pub mod holder;
 pub mod lease;

@@ -159,6 +159,11 @@ impl Publisher {
         Some(PublisherEffect::Exposed(reply.exposed))
     }
 
+    /// Whether the catalog has caught up with this replica since its term or its link began, and has a verified copy.
+    pub fn is_caught_up(&self) -> bool {
+        self.caught_up
+    }
+
     /// When the call in flight was sent, if there is one.
     pub fn sent_at(&self) -> Option<MonotonicTime> {
         self.in_flight.map(|call| call.sent_at)

@@ -1,4 +1,5 @@
-//! Serves the catalog's connection: runs the [`Publisher`], renews the lease, and tells the gate what is exposed.
+//! Serves the catalog's connection: runs the [`Publisher`] and the [`Announcer`], renews the lease, and tells the gate
+//! what the catalog has confirmed.
 
 use std::{
     pin::pin,
@@ -8,7 +9,8 @@ use std::{
 
 use bazaar_protocol::{
     MonotonicTime,
-    internal::{CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
+    internal::{Announcement, CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
+    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     Clock, RequestContext, offload,
@@ -16,17 +18,26 @@ use bazaar_server::{
     ticks,
 };
 use futures::future::OptionFuture;
+use openraft::EntryPayload;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     catalog_sync::{
+        announcer::{self, Announcer},
         gate::Gate,
         holder::{CatalogHolder, CatalogLink},
         publisher::{Publisher, PublisherEffect, PublisherEvent},
     },
     metrics,
-    state_machine::{ReplicatedState, index_of, recent::RecentRange},
+    raft::{
+        log_store::{LogStore, view::position},
+        types::Entry,
+    },
+    state_machine::{
+        ReplicatedState, index_of,
+        recent::{RecentEntry, RecentRange},
+    },
 };
 
 /// The maximum number of stock changes that the leader sends to the catalog in one batch. The limit is approximate,
@@ -35,6 +46,7 @@ const PUBLISH_CHANGES_MAX: usize = 16_384;
 
 /// The task that serves the catalog's link: it sends changed stocks and answers requests for a lease.
 pub struct PublishTask {
+    pub log: LogStore,
     pub state: Arc<ReplicatedState>,
     pub gate: Arc<Gate>,
     pub holder: Arc<CatalogHolder>,
@@ -62,6 +74,13 @@ struct SentBatch {
 struct Publishing {
     task: PublishTask,
     publisher: Publisher,
+    /// `None` while announcements cannot release entries; see [`Self::follow_announcements`].
+    announcer: Option<Announcer>,
+    /// The last log index that the current announcer has been shown.
+    examined: u64,
+    /// The moving average of the time that a batch takes, without its wait for frontends. The link's pings would
+    /// overstate a short distance, because they are sent together with all other periodic work.
+    round_trip: Duration,
     /// The link to the catalog; `None` while the catalog is not connected.
     link: Option<CatalogLink>,
     /// The batch that waits for the catalog's reply; `None` if there is none, or it has no changes.
@@ -83,10 +102,21 @@ impl PublishTask {
         let mut applied = self.state.watch_applied();
         let mut ticks = ticks(self.holder.leases.renew_every());
         let publisher = Publisher::default();
-        let mut publishing =
-            Publishing { task: self, publisher, link: None, sent: None, leads: None, waiting_since: None };
+        let log = self.log.clone();
+        let mut publishing = Publishing {
+            task: self,
+            publisher,
+            announcer: None,
+            examined: 0,
+            round_trip: Duration::ZERO,
+            link: None,
+            sent: None,
+            leads: None,
+            waiting_since: None,
+        };
         let mut stopping = pin!(shutdown.cancelled());
         loop {
+            let examined = publishing.examined.max(publishing.task.state.applied_index());
             tokio::select! {
                 () = &mut stopping => return,
                 _ = term.changed() => {
@@ -97,12 +127,16 @@ impl PublishTask {
                     let index = index_of(*applied.borrow_and_update());
                     publishing.step(PublisherEvent::Applied(index));
                 }
+                entries = log.appended_after(examined), if publishing.wants_to_announce() => {
+                    entries.iter().for_each(|entry| publishing.announce(entry));
+                }
                 Some(link) = links.recv() => publishing.set_link(Some(link)),
                 Some(received) = OptionFuture::from(publishing.link.as_mut().map(CatalogLink::receive)) => match received {
                     Some((CatalogToReplica::Renew { asked_at }, _)) => publishing.renew(asked_at),
                     Some((CatalogToReplica::Published { reply, waited_for_frontends }, _)) => {
                         publishing.replied(reply, waited_for_frontends);
                     }
+                    Some((CatalogToReplica::Confirmed(entry), _)) => publishing.confirmed(entry),
                     // The link has closed. The catalog's lease stays valid, because the catalog may still be running
                     // and serving lookups.
                     None => publishing.set_link(None),
@@ -172,6 +206,10 @@ impl Publishing {
             tracing::warn!("the catalog replied although nothing was published; closing its connection");
             return self.set_link(None);
         }
+        if let Some(sent) = &self.sent {
+            let took = sent.sent_at.elapsed().saturating_sub(waited_for_frontends);
+            self.round_trip = (self.round_trip * 3 + took) / 4;
+        }
         // `None` means that the batch has ended without an error.
         self.end_batch(None);
         if let Some(since) = self.waiting_since.take() {
@@ -218,9 +256,68 @@ impl Publishing {
         if self.leads.is_some() && self.task.gate.catalog_exposed() < self.task.state.applied_index() {
             self.waiting_since.get_or_insert(now);
         }
+        self.follow_announcements();
     }
 
-    /// The link to the catalog. Panics if there is none, so call this only to carry out an effect of the publisher.
+    /// Starts or drops the announcer, and releases the applied entries that its announcements cover (lease rule R12).
+    fn follow_announcements(&mut self) {
+        // The last applied entry must be of this leader's term. Raft steps down before this task hears of it, and may
+        // then apply a successor's entry at an index that this leader has announced.
+        let applied = self.task.state.last_applied().map(position).filter(|last| Some(last.term) == self.leads);
+        // A new link or term begins with a catalog that has not caught up, so no confirmation outlasts either.
+        let is_trusted = self.publisher.is_caught_up() && !self.task.holder.has_rival();
+        let Some(applied) = applied.filter(|_| is_trusted) else {
+            self.announcer = None;
+            return;
+        };
+        if self.announcer.is_none() {
+            // An earlier leader may have announced entries that are lost. Lookups wait for those until an announcement
+            // of this term ends them (lease rule R13), so send one even if nobody trades.
+            self.link().send(&ReplicaToCatalog::Announce(Announcement { entry: applied, stocks: Vec::new() }), None);
+            self.examined = applied.index;
+        }
+        let announcer = self.announcer.get_or_insert_default();
+        let is_covered =
+            |entry: &RecentEntry| announcer.covers(LogPosition { index: entry.index, ..applied }, &entry.changed);
+        if let Some(index) = self.task.state.last_index_while(self.task.gate.catalog_exposed(), is_covered) {
+            // Another thread may have applied further entries, whose term was not checked above.
+            self.task.gate.covered(index.min(applied.index));
+        }
+    }
+
+    /// Whether new entries should be announced now.
+    fn wants_to_announce(&self) -> bool {
+        self.announcer.is_some() && announcer::is_worthwhile(self.round_trip, self.task.holder.commit_time())
+    }
+
+    /// Tells the catalog which stocks a new entry of this leader is expected to change, if any.
+    fn announce(&mut self, entry: &Entry) {
+        self.examined = entry.log_id.index;
+        let EntryPayload::Normal(command) = &entry.payload else { return };
+        // Apply reports an entry that cannot be decoded.
+        let Ok(decoded) = command.decode() else { return };
+        let stocks = announcer::expected_changes(&decoded.operations, |name| self.task.state.stock(name));
+        let announcement = Announcement { entry: position(entry.log_id), stocks };
+        if Some(announcement.entry.term) == self.leads
+            && !announcement.stocks.is_empty()
+            && let Some(announcer) = &mut self.announcer
+            && announcer.add(&announcement, self.task.gate.catalog_exposed())
+        {
+            metrics::ANNOUNCEMENTS.counter().increment(1);
+            self.link().send(&ReplicaToCatalog::Announce(announcement), command.context.as_deref());
+        }
+    }
+
+    /// Handles the catalog's confirmation of an announcement.
+    fn confirmed(&mut self, entry: LogPosition) {
+        if let Some(announcer) = &mut self.announcer {
+            announcer.confirmed(entry);
+            self.follow_announcements();
+        }
+    }
+
+    /// The link to the catalog. Panics if there is none, so call this only for an effect of the publisher, or while the
+    /// catalog is caught up.
     fn link(&self) -> &CatalogLink {
         self.link.as_ref().expect("the publisher sends only while the catalog is connected")
     }
@@ -303,12 +400,13 @@ mod tests {
 
     impl Catalog {
         /// Starts the publish task of a leader with this state, and connects to it.
-        async fn connect(state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
+        async fn connect(folder: &std::path::Path, state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
             let clock = Clock::start();
             let gate = Arc::new(Gate::new(LeaseConfig::default(), Arc::clone(state), clock));
             gate.set_term(Some(1));
             let (holder, links) = CatalogHolder::new(LeaseConfig::default(), clock);
             let task = PublishTask {
+                log: LogStore::open(&folder.join("raft"), |_| {}).unwrap(),
                 state: Arc::clone(state),
                 gate: Arc::clone(&gate),
                 holder: Arc::clone(&holder),
@@ -351,7 +449,7 @@ mod tests {
         let (folder, state) = open_for_tasks();
         list_many(&state, 2 * PUBLISH_CHANGES_MAX + 1, PUBLISH_CHANGES_MAX / 2);
         let inventory = state.inventory_snapshot().unwrap();
-        let (mut catalog, gate) = Catalog::connect(&state).await;
+        let (mut catalog, gate) = Catalog::connect(&folder, &state).await;
         let mut copy = Vec::new();
         for (previous, through) in [(0, 2), (2, 4), (4, 5)] {
             let sent = catalog.reply(previous, StocksChecksum::of(&copy)).await;
@@ -362,11 +460,11 @@ mod tests {
         assert!(copy == inventory.stocks);
 
         // A replica that has installed a snapshot does not know the changes before it.
-        let (_other, installed) = open_for_tasks();
+        let (other, installed) = open_for_tasks();
         let snapshot = folder.join("sent");
         state.flush_db().unwrap().checkpoint(&snapshot).unwrap();
         installed.install(&snapshot, state.summary().position.last_applied).unwrap();
-        let (mut catalog, gate) = Catalog::connect(&installed).await;
+        let (mut catalog, gate) = Catalog::connect(&other, &installed).await;
         assert!(catalog.reply(4, state.checksum_at(4).unwrap()).await == ReplicaToCatalog::Inventory(inventory));
         assert_eq!(gate.catalog_exposed(), 0);
     }

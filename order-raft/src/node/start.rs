@@ -128,6 +128,7 @@ pub(crate) async fn start(
     let granter = Arc::clone(&node);
     let leader = Arc::clone(&node);
     let publish = PublishTask {
+        log: node.log.clone(),
         state,
         gate: Arc::clone(&gate),
         holder: Arc::clone(&catalog),

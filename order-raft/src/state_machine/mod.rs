@@ -54,7 +54,7 @@ use anyhow::Result;
 use bazaar_protocol::internal::InventorySnapshot;
 use bazaar_server::process::supervise::AbortOnPanic;
 use bazaar_shop::{
-    Operation, Timestamp,
+    Operation, Stock, StockName, Timestamp,
     apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals, decide_without_log, rows},
     digest::StocksChecksum,
     order::Decision,
@@ -292,9 +292,14 @@ impl ReplicatedState {
         self.applied.subscribe()
     }
 
+    /// The last applied entry, if there is one.
+    pub fn last_applied(&self) -> Option<LogId> {
+        *self.applied.borrow()
+    }
+
     /// The index of the last applied entry, or 0 if there is none.
     pub fn applied_index(&self) -> u64 {
-        index_of(*self.applied.borrow())
+        index_of(self.last_applied())
     }
 
     /// The number of applied orders, and the digest over them. Does not wait for a running apply.
@@ -315,6 +320,11 @@ impl ReplicatedState {
     /// The number of baskets that are currently held.
     pub fn open_holds(&self) -> usize {
         self.inner().state.holds.count()
+    }
+
+    /// The stock `name` as of the last applied entry, even if it has been removed.
+    pub fn stock(&self, name: &StockName) -> Option<Stock> {
+        self.inner().state.stocks.get(name).copied()
     }
 
     /// The number of stocks, including removed ones.
@@ -379,6 +389,11 @@ impl ReplicatedState {
     /// [`RecentChanges::after`].
     pub fn recent_after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
         self.recent.lock().after(previous, changes_max)
+    }
+
+    /// See [`RecentChanges::last_index_while`].
+    pub fn last_index_while(&self, previous: u64, holds: impl Fn(&RecentEntry) -> bool) -> Option<u64> {
+        self.recent.lock().last_index_while(previous, holds)
     }
 
     /// The checksum of all stocks at a log index; `None` if that index is not applied yet, or no longer in memory.

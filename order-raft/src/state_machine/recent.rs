@@ -80,6 +80,16 @@ impl RecentChanges {
         }
     }
 
+    /// The highest applied log index up to which `holds` is true for every entry after `previous` that has changed a
+    /// stock. Returns `None` if some of the entries are no longer in memory.
+    pub fn last_index_while(&self, previous: u64, holds: impl Fn(&RecentEntry) -> bool) -> Option<u64> {
+        if previous < self.covers_after {
+            return None;
+        }
+        let first = self.entries.partition_point(|entry| entry.index <= previous);
+        Some(self.entries.range(first..).find(|entry| !holds(entry)).map_or(self.applied, |entry| entry.index - 1))
+    }
+
     /// Merges the changes of the entries after the index `previous`. It takes whole entries, and stops once it has at
     /// least `changes_max` changes. Returns `None` if some of the entries are no longer in memory.
     pub fn after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {

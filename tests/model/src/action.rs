@@ -28,6 +28,13 @@ pub enum Action {
     ReceiveGrant(usize),
     /// The catalog requests a lease from a replica, which grants it.
     Grant(usize),
+    /// The catalog receives a leader's announcement. It can be late by any time, and name any stock. Its entry may
+    /// never be committed. Without a stock, it is the one with which a leader begins.
+    Announce { replica: usize, index: u64, stock: Option<usize> },
+    /// The catalog confirms announcements. Their leaders learn it at once; a delay could only hold answers back.
+    Confirm,
+    /// A lookup of a stock reaches the catalog, and must wait.
+    Wait(usize),
     /// The catalog receives the changes of the log indexes `(previous, through]`.
     Publish { previous: u64, through: u64 },
     /// The catalog accepts the inventory at a log index.
@@ -39,7 +46,7 @@ pub enum Action {
         /// Log index of an older copy on its disk; `None` for the newest copy.
         copy: Option<u64>,
     },
-    /// The catalog sends the values that frontends want to prefetch.
+    /// The catalog sends the values that frontends want to prefetch, or have waited for.
     Prefetch,
     /// The catalog grants a frontend a lease.
     Renew(usize),
@@ -63,6 +70,9 @@ impl Action {
         add_raft(state, bounds, &mut actions);
         add_changes(state, bounds, &mut actions);
         add_messages(state, bounds, &mut actions);
+        if bounds.announcements > 0 {
+            add_announcements(state, bounds, &mut actions);
+        }
         actions
     }
 }
@@ -129,6 +139,23 @@ fn add_changes(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
     }
     if bounds.has_snapshots {
         actions.extend((FIRST_INDEX..=newest).map(|index| Action::Inventory { index }));
+    }
+}
+
+fn add_announcements(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
+    actions.push(Action::Confirm);
+    if bounds.has_waiting_lookup && state.catalog.lookup.is_none() {
+        actions.extend((0..bounds.stocks).map(Action::Wait));
+    }
+    for (replica, known) in state.replicas.iter().enumerate() {
+        if known.own_first > FIRST_INDEX && known.last_announced < known.own_first {
+            actions.push(Action::Announce { replica, index: known.own_first, stock: None });
+        } else if state.spent.announcements < bounds.announcements {
+            // Two entries, so that a lost one can lie beyond the first entry of the next leader.
+            for index in known.last_announced + 1..=known.own_first + 2 {
+                actions.extend((0..bounds.stocks).map(|stock| Action::Announce { replica, index, stock: Some(stock) }));
+            }
+        }
     }
 }
 

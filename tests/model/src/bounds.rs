@@ -38,6 +38,10 @@ pub struct Bounds {
     pub has_late_grants: bool,
     /// Whether frontends prefetch invalidated stocks.
     pub has_prefetches: bool,
+    /// Number of entries that leaders announce, rightly or wrongly.
+    pub announcements: u32,
+    /// Whether a lookup waits at the catalog for an announced entry.
+    pub has_waiting_lookup: bool,
     /// Whether three replicas exchange heartbeats and promises. Otherwise a leader always has a fresh quorum until its
     /// successor is elected, and that successor waits for a whole lease.
     pub has_promises: bool,
@@ -71,6 +75,8 @@ impl Bounds {
             has_promises: false,
             replica_crashes: 0,
             has_prefetches: false,
+            announcements: 0,
+            has_waiting_lookup: false,
             missed_ticks: 0,
         }
     }

@@ -26,6 +26,14 @@ goals! {
     AnsweredByAck,
     /// a trade was answered without the catalog, because no lease was active
     AnsweredWithoutAck,
+    /// a trade was answered before it was exposed, because its announcement was confirmed
+    AnsweredByAnnouncement,
+    /// a lookup was answered after it had waited for an announced entry
+    WaitEnded,
+    /// a lookup was answered although its stock had been announced again
+    WaitEndedBeforeNext,
+    /// a lookup was answered after it had waited for an entry that was lost
+    WaitForLostEntryEnded,
     /// a second leader answered a trade
     AnsweredBySecondLeader,
     /// the catalog served a lookup

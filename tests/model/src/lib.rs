@@ -1,7 +1,8 @@
 //! An exhaustive search for stale lookups: it tries every order of events within the bounds of a scenario.
 //! `docs/internals/leases.md` describes the rules, `docs/internals/reliability.md` the results.
 //!
-//! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) and
+//! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release),
+//! [`Announcer`](bazaar_order_raft::catalog_sync::announcer::Announcer) and
 //! [`Promises`](bazaar_order_raft::network::Promises) of the replicas,
 //! [`Ledger`](bazaar_catalog::ledger::Ledger) of the catalog, and [`Cache`](bazaar_frontend::lookup::cache::Cache) of the
 //! frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
@@ -9,7 +10,7 @@
 //! | service | model |
 //! |---|---|
 //! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/lease_times.rs` | `replica.rs` |
-//! | `Node::read`, answers of the proposer | `properties.rs` |
+//! | `Node::read`, answers of the proposer, `Publishing::follow_announcements` | `properties.rs` |
 //! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
 //!
 //! The publisher and the delay budgets only withhold leases (R10). The model leaves them out, because it tries

@@ -7,12 +7,12 @@ use std::{any::Any, fmt};
 
 use bazaar_catalog::ledger::Serving;
 use bazaar_frontend::lookup::cache::Lookup;
-use bazaar_protocol::MonotonicTime;
+use bazaar_protocol::{MonotonicTime, status::raft_view::LogPosition};
 
 use crate::{
     goals::{Goal, Goals},
     log::{Content, name},
-    state::{Owner, State},
+    state::{Owner, State, WaitingLookup},
     trace::{frontend_name, replica_name, stock_name},
 };
 
@@ -35,6 +35,8 @@ pub enum Violation {
     FalseAlarm,
     /// A change has waited for a frontend for longer than one lease (R8).
     LongPause,
+    /// Lookups wait for an entry that is exposed, or that a later leader has shown to be lost (R13).
+    EndlessWait(LogPosition),
     /// An assertion of the services has failed, with this message.
     Assertion(String),
 }
@@ -62,6 +64,9 @@ impl fmt::Display for Violation {
                 write!(f, "the catalog's exposed index decreases from {from} to {to}")
             }
             Self::LongPause => f.write_str("a change waits for a frontend for longer than one lease"),
+            Self::EndlessWait(LogPosition { term, index }) => {
+                write!(f, "lookups wait for index {index} of term {term}, although nothing more will arrive for it")
+            }
             Self::Assertion(message) => f.write_str(message),
             Self::FalseAlarm => f.write_str("the catalog asks for the inventory although its copy is correct"),
         }
@@ -100,6 +105,11 @@ impl Record {
 pub fn observe(state: &mut State, before: &State, record: &mut Record) {
     check_exposure(state, before, record);
     learn_exposure(state, record);
+    if state.spent.announcements > 0 {
+        release_announced(state, record);
+        check_waits(state, record);
+        answer_waiting_lookup(state, record);
+    }
     let mut shown_before = before.shown;
     loop {
         let shown = state.shown;
@@ -146,6 +156,57 @@ fn learn_exposure(state: &mut State, record: &mut Record) {
     }
 }
 
+/// Like `Publishing::follow_announcements`.
+fn release_announced(state: &mut State, record: &mut Record) {
+    for replica in 0..state.replicas.len() {
+        let known = state.replicas[replica].clone();
+        let Some(term) = known.release.term().filter(|_| known.applied >= known.own_first) else { continue };
+        for index in known.release.catalog_exposed() + 1..=known.applied {
+            let changed = state.log.batch(index - 1, index).changes;
+            if !changed.is_empty() && !known.announcer.covers(LogPosition { term, index }, &changed) {
+                break;
+            }
+            if state.replica(replica).release.covered(index) && !changed.is_empty() {
+                record.goals.add(Goal::AnsweredByAnnouncement);
+                record.note(|| format!("{} finds index {index} covered by its announcement", replica_name(replica)));
+            }
+        }
+    }
+}
+
+/// Checks that no lookup would wait for an entry that cannot arrive any more.
+fn check_waits(state: &State, record: &mut Record) {
+    let ledger = &state.catalog.ledger;
+    let leader = &state.replicas[state.elected_replica];
+    let has_taken_over = !leader.has_dead_link && leader.last_announced.min(ledger.exposed()) >= leader.own_first;
+    for entry in (0..state.stocks()).filter_map(|stock| ledger.entry_to_await(Some(name(stock)))) {
+        if entry.index <= ledger.exposed() || (entry.term < state.term && has_taken_over) {
+            record.fail(Violation::EndlessWait(entry));
+        }
+    }
+}
+
+/// Answers the waiting lookup as soon as the catalog allows it. It need not show what clients have seen meanwhile.
+fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
+    let Some(WaitingLookup { stock, entry, shown }) = state.catalog.lookup else { return };
+    let ledger = &state.catalog.ledger;
+    let reading = ledger.peek(name(stock), Some(entry), state.now(Owner::Catalog));
+    if matches!(reading.serving, Serving::Awaits(_)) && entry.index <= reading.index {
+        record.fail(Violation::EndlessWait(entry));
+    }
+    let (Serving::Yes, Some(read)) = (reading.serving, reading.value) else { return };
+    if read.version < shown {
+        let by = "after a wait, the catalog".to_owned();
+        record.fail(Violation::StaleLookup { by, stock, version: read.version, shown });
+    }
+    record.goals.add(if entry.index > reading.index { Goal::WaitForLostEntryEnded } else { Goal::WaitEnded });
+    if ledger.entry_to_await(Some(name(stock))).is_some() {
+        record.goals.add(Goal::WaitEndedBeforeNext);
+    }
+    state.shown.versions[stock] = state.shown.versions[stock].max(read.version);
+    state.catalog().lookup = None;
+}
+
 fn answer_trades_and_reads(state: &mut State, replica: usize, record: &mut Record) {
     let now = state.now(Owner::Replica(replica));
     let known = &state.replicas[replica];
@@ -188,7 +249,7 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
             record.goals.add(Goal::AnsweredBySecondLeader);
         }
         record.note(|| {
-            let why = if is_acked { "the catalog exposed it" } else { "no lease was active" };
+            let why = if is_acked { "the catalog exposed it" } else { "it was covered, or no lease was active" };
             let who = replica_name(replica);
             format!("{who} answers the trade at index {index}: {} has version {version} ({why})", stock_name(stock))
         });
@@ -208,6 +269,11 @@ fn answer_at_catalog(state: &mut State, record: &mut Record) {
     }
     for stock in 0..state.stocks() {
         let Some(read) = catalog.ledger.stock(name(stock)) else { continue };
+        // The stock is shown by its own lookup, and by a list.
+        let is_served = |of| catalog.ledger.serving_after(catalog.ledger.entry_to_await(of), now) == Serving::Yes;
+        if !is_served(Some(name(stock))) && !is_served(None) {
+            continue;
+        }
         if read.version > 1 {
             record.goals.add(Goal::ServedNewValue);
         }

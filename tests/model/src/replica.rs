@@ -6,7 +6,10 @@ use std::{
 };
 
 use bazaar_order_raft::{
-    catalog_sync::lease::{Release, read_may_be_answered},
+    catalog_sync::{
+        announcer::Announcer,
+        lease::{Release, read_may_be_answered},
+    },
     network::Promises,
     raft::status::ReplicaStatus,
 };
@@ -30,6 +33,11 @@ pub struct Deposed {
 pub struct Replica {
     /// The leader's side of the leases.
     pub release: Release,
+    pub announcer: Announcer,
+    /// The index of the last entry that it has announced in its term, over its link to the catalog.
+    pub last_announced: u64,
+    /// The catalog has crashed after an announcement, and this replica has not noticed that yet.
+    pub has_dead_link: bool,
     /// Everything up to this index is applied, and known to be committed.
     pub applied: u64,
     /// The first entry of its own term, while it believes that it leads.
@@ -57,6 +65,9 @@ impl Replica {
     pub fn following(leases: LeaseConfig) -> Self {
         let mut replica = Self {
             release: Release::new(leases),
+            announcer: Announcer::default(),
+            last_announced: FIRST_INDEX,
+            has_dead_link: false,
             applied: FIRST_INDEX,
             own_first: FIRST_INDEX,
             deposed: None,
@@ -105,6 +116,14 @@ impl Replica {
         self.own_first = own_first;
         self.deposed = None;
         self.has_confirmed_reads = false;
+        self.forget_announcements();
+    }
+
+    /// Like the publish task, when its term or its link to the catalog ends.
+    pub fn forget_announcements(&mut self) {
+        self.announcer = Announcer::default();
+        self.last_announced = FIRST_INDEX;
+        self.has_dead_link = false;
     }
 
     pub fn believes_it_leads(&self) -> bool {

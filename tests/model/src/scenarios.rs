@@ -150,6 +150,52 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::Prefetched, Goal::HitNewValue],
         },
         Scenario {
+            name: "announcement",
+            about: "a trade is announced while a frontend caches its stock, and leases end",
+            bounds: Bounds { announcements: 1, has_prefetches: true, ttl_ticks: 1, ticks: 2, ..base() },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::Prefetched, Goal::HitNewValue],
+        },
+        Scenario {
+            name: "busy-stock",
+            about: "two trades of a cached stock are announced, and a lookup waits",
+            bounds: Bounds {
+                announcements: 2,
+                has_waiting_lookup: true,
+                has_prefetches: true,
+                trades: vec![0, 0],
+                ticks: 0,
+                ..base()
+            },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::WaitEnded, Goal::WaitEndedBeforeNext, Goal::HitNewValue],
+        },
+        Scenario {
+            name: "wrong-announcements",
+            about: "two stocks; an entry changes another one than was announced, or is not announced; no cache",
+            bounds: Bounds { announcements: 2, frontends: 0, stocks: 2, trades: vec![0, 1], ticks: 0, ..base() },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
+        },
+        Scenario {
+            name: "lost-announcements",
+            about: "a leader is replaced before or after its announcement, and the entry may be overwritten; no cache",
+            bounds: Bounds {
+                announcements: 2,
+                has_waiting_lookup: true,
+                replicas: 2,
+                elections: 1,
+                frontends: 0,
+                ttl_ticks: 1,
+                ticks: 1,
+                ..base()
+            },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::WaitForLostEntryEnded, Goal::AnsweredBySecondLeader],
+        },
+        Scenario {
+            name: "forgotten-announcement",
+            about: "the catalog crashes before or after an announcement",
+            bounds: Bounds { announcements: 1, crashes: 1, has_older_copies: true, ttl_ticks: 1, ticks: 1, ..base() },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::ServedAfterCrash, Goal::HitNewValue],
+        },
+        Scenario {
             name: "late-grants",
             about: "grants reach the catalog late",
             bounds: Bounds { has_late_grants: true, ticks: 3, ..base() },

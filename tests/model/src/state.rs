@@ -7,7 +7,7 @@ use std::{
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
 use bazaar_frontend::lookup::cache::Cache;
-use bazaar_protocol::{MonotonicTime, internal::LeaseGrant};
+use bazaar_protocol::{MonotonicTime, internal::LeaseGrant, status::raft_view::LogPosition};
 
 use crate::{
     bounds::Bounds,
@@ -41,18 +41,28 @@ pub struct CatalogProcess {
     /// The grants on their way here, each with the time of its request. They may come from different leaders, and so in
     /// any order.
     pub late_grants: Vec<(MonotonicTime, LeaseGrant)>,
+    pub lookup: Option<WaitingLookup>,
+}
+
+/// A lookup that waits at the catalog for an announced entry.
+#[derive(Debug, Clone, Copy, Hash)]
+pub struct WaitingLookup {
+    pub stock: usize,
+    pub entry: LogPosition,
+    /// The highest version that a client had seen when the lookup began.
+    pub shown: u64,
 }
 
 impl CatalogProcess {
     pub fn new(ledger: Ledger, disk: Rc<InventoryCopy>) -> Self {
-        Self { exposed: ledger.exposed(), ledger, disk, pending_since: None, late_grants: Vec::new() }
+        Self { exposed: ledger.exposed(), ledger, disk, pending_since: None, late_grants: Vec::new(), lookup: None }
     }
 }
 
 impl Hash for CatalogProcess {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // `applied` determines the content of the disk.
-        (self.disk.applied, self.exposed, self.pending_since, &self.late_grants).hash(state);
+        (self.disk.applied, self.exposed, self.pending_since, &self.late_grants, self.lookup).hash(state);
         self.ledger.hash(state);
     }
 }
@@ -77,6 +87,7 @@ pub struct Shown {
 pub struct Spent {
     pub ticks: u64,
     pub elections: u32,
+    pub announcements: u32,
     pub crashes: u32,
     pub replica_crashes: u32,
     pub closed_links: u32,

@@ -11,19 +11,21 @@ use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCo
 use bazaar_frontend::lookup::cache::StockResponse;
 use bazaar_protocol::{
     MonotonicTime,
-    internal::{CatalogToFrontend, Fetch, LeaseGrant, Reading},
+    internal::{Announcement, CatalogToFrontend, Fetch, LeaseGrant, Reading},
+    status::raft_view::LogPosition,
 };
+use bazaar_shop::Stock;
 
 use crate::{
     action::Action,
     bounds::Bounds,
     goals::Goal,
     link::Link,
-    log::{Content, name},
+    log::{Content, FIRST_INDEX, name},
     part::Part,
     properties::{Record, Violation, observe},
     replica::Deposed,
-    state::{CatalogProcess, Owner, State},
+    state::{CatalogProcess, Owner, State, WaitingLookup},
 };
 
 impl State {
@@ -57,6 +59,9 @@ impl State {
                 self.receive_grant(asked_at, grant)
             }
             Action::Grant(replica) => self.grant(replica, bounds, record),
+            Action::Announce { replica, index, stock } => self.announce(replica, index, stock),
+            Action::Confirm => self.confirm(),
+            Action::Wait(stock) => self.wait(stock),
             Action::Publish { previous, through } => self.publish(previous, through, bounds, record),
             Action::Inventory { index } => self.take_inventory(index, bounds),
             Action::Expose => self.expose(record),
@@ -174,6 +179,10 @@ impl State {
         if !self.replicas[replica].admits(now) {
             return None;
         }
+        if self.replicas[replica].has_dead_link {
+            // A grant needs a new link.
+            self.replica(replica).forget_announcements();
+        }
         let granted = self.replica(replica).grant(bounds, now)?;
         self.replica(replica).forget_past(now);
         if self.replicas[replica].deposed.is_some() {
@@ -196,6 +205,39 @@ impl State {
         let ledger = &mut self.catalog().ledger;
         ledger.lease_granted(asked_at, grant, now);
         ledger.forget_past(now);
+        Some(())
+    }
+
+    fn announce(&mut self, replica: usize, index: u64, stock: Option<usize>) -> Option<()> {
+        let known = &self.replicas[replica];
+        if !known.admits(self.now(Owner::Replica(replica))) || known.has_dead_link {
+            return None;
+        }
+        let entry = LogPosition { term: known.release.term()?, index };
+        let announcement = Announcement { entry, stocks: stock.map(name).into_iter().collect() };
+        self.spent.announcements += u32::from(stock.is_some());
+        let known = self.replica(replica);
+        known.last_announced = index;
+        known.announcer.add(&announcement, known.release.catalog_exposed());
+        for (cache, stocks) in self.catalog().ledger.announce(announcement) {
+            self.send(cache, CatalogToFrontend::Invalidate(stocks));
+        }
+        Some(())
+    }
+
+    fn confirm(&mut self) -> Option<()> {
+        let now = self.now(Owner::Catalog);
+        for entry in self.catalog().ledger.take_confirmations(now) {
+            for replica in 0..self.replicas.len() {
+                self.replica(replica).announcer.confirmed(entry);
+            }
+        }
+        Some(())
+    }
+
+    fn wait(&mut self, stock: usize) -> Option<()> {
+        let entry = self.catalog.ledger.entry_to_await(Some(name(stock)))?;
+        self.catalog().lookup = Some(WaitingLookup { stock, entry, shown: self.shown.versions[stock] });
         Some(())
     }
 
@@ -258,6 +300,9 @@ impl State {
         let disk = disk.unwrap_or_else(|| Rc::clone(&self.catalog.disk));
         let ledger = Ledger::new(bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
         self.catalog = Part::new(CatalogProcess::new(ledger, disk));
+        for replica in 0..self.replicas.len() {
+            self.replica(replica).has_dead_link = self.replicas[replica].last_announced > FIRST_INDEX;
+        }
         for frontend in 0..self.frontends.len() {
             self.frontend(frontend).link.close_at_catalog();
         }
@@ -265,6 +310,12 @@ impl State {
     }
 
     fn prefetch(&mut self) -> Option<()> {
+        let now = self.now(Owner::Catalog);
+        for (cache, readings) in self.catalog().ledger.take_awaited(now) {
+            for (_, reading) in readings.into_iter().filter(|(_, reading)| reading.cacheable) {
+                self.send_cacheable(cache, reading);
+            }
+        }
         for (cache, stocks) in self.catalog().ledger.take_prefetches() {
             self.send(cache, CatalogToFrontend::Prefetched(stocks));
         }
@@ -290,9 +341,13 @@ impl State {
             record.goals.add(Goal::FillRefused);
             return Some(());
         }
+        self.send_cacheable(cache, reading);
+        Some(())
+    }
+
+    fn send_cacheable(&mut self, cache: CacheId, reading: Reading<Option<Stock>>) {
         // The cache looks only at the value, so states that differ in the rest are the same.
         self.send(cache, CatalogToFrontend::Fetched(vec![Reading { index: 0, serving: Serving::Yes, ..reading }]));
-        Some(())
     }
 
     fn receive(&mut self, frontend: usize, bounds: &Bounds, record: &mut Record) -> Option<()> {
@@ -320,6 +375,7 @@ impl State {
                 }
                 known.cache.fill(Arc::new(StockResponse::new(&stock, None)));
             }
+            CatalogToFrontend::Awaited(_) => unreachable!("the model sends these values as fetched ones"),
             CatalogToFrontend::Prefetched(stocks) => {
                 let before = known.cache.names().count();
                 stocks.iter().for_each(|stock| known.cache.refill(stock, None));

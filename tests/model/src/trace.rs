@@ -92,6 +92,12 @@ fn describe(state: &State, action: Action) -> String {
             replica_name(state.elected_replica)
         ),
         Action::Grant(replica) => format!("{} grants the catalog a lease", replica_name(replica)),
+        Action::Announce { replica, index, stock } => {
+            let stock = stock.map_or("no stock".into(), stock_name);
+            format!("the catalog hears from {} that index {index} will change {stock}", replica_name(replica))
+        }
+        Action::Confirm => "the catalog confirms announcements".into(),
+        Action::Wait(stock) => format!("a lookup of {} begins to wait at the catalog", stock_name(stock)),
         Action::Publish { previous, through } => {
             format!("the catalog receives the changes after index {previous} through {through}")
         }
@@ -101,7 +107,7 @@ fn describe(state: &State, action: Action) -> String {
         Action::Restart { copy: Some(index) } => {
             format!("the catalog crashes and restarts with its copy of index {index}")
         }
-        Action::Prefetch => "the catalog sends the values that frontends want to prefetch".into(),
+        Action::Prefetch => "the catalog sends the values that frontends have asked for".into(),
         Action::Renew(frontend) => format!("the catalog grants {} a lease", frontend_name(frontend)),
         Action::Fetch { frontend, stock } => {
             format!("the catalog answers a fetch of {} by {}", stock_name(stock), frontend_name(frontend))
@@ -110,7 +116,7 @@ fn describe(state: &State, action: Action) -> String {
             let message = match state.frontends[frontend].link.to_frontend[0] {
                 CatalogToFrontend::Renewed { .. } => "a lease",
                 CatalogToFrontend::Invalidate(_) => "an invalidation",
-                CatalogToFrontend::Fetched(_) => "a fetched value",
+                CatalogToFrontend::Fetched(_) | CatalogToFrontend::Awaited(_) => "a fetched value",
                 CatalogToFrontend::Prefetched(_) => "a prefetched value",
             };
             format!("{message} reaches {}", frontend_name(frontend))

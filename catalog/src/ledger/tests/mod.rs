@@ -1,5 +1,6 @@
 //! The rules of the ledger, with their numbers (R) from `docs/internals/leases.md`.
 
+mod announcements;
 mod incoming;
 
 use bazaar_shop::{Cents, limits::STOCKS_MAX};

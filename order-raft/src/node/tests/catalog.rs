@@ -1,6 +1,9 @@
 //! Which replies of the catalog release entries. The test plays the catalog, over a real link.
 
-use bazaar_protocol::internal::{CatalogHello, CatalogToReplica, PublishBatch, PublishReply, ReplicaToCatalog};
+use bazaar_protocol::{
+    internal::{Announcement, CatalogHello, CatalogToReplica, PublishBatch, PublishReply, ReplicaToCatalog},
+    status::raft_view::LogPosition,
+};
 use bazaar_server::{
     CallError,
     link::{Dialer, Link},
@@ -8,6 +11,7 @@ use bazaar_server::{
 };
 
 use super::*;
+use crate::catalog_sync::announcer::ANNOUNCEMENTS_MAX;
 
 struct FakeCatalog<'a> {
     cluster: &'a Cluster,
@@ -23,21 +27,77 @@ impl<'a> FakeCatalog<'a> {
         let mut catalog = Self { cluster, link: dialer.dial(CatalogHello { incarnation }, Some(CLUSTER)).await? };
         assert_eq!(catalog.next_batch().await, PublishBatch::empty());
         catalog.confirm(position);
+        let first = Announcement {
+            entry: LogPosition { term: cluster.node.status().term, index: position },
+            stocks: Vec::new(),
+        };
+        assert_eq!(catalog.receive().await, ReplicaToCatalog::Announce(first), "this ends those of earlier leaders");
         Ok(catalog)
     }
 
     /// The leader sends a batch only after it has handled the reply to the previous one.
     async fn next_batch(&mut self) -> PublishBatch {
-        match in_time(self.link.receive()).await.expect("the link stays open").0 {
-            ReplicaToCatalog::Batch { batch, .. } => batch,
-            other => panic!("{other:?}"),
+        loop {
+            match self.receive().await {
+                ReplicaToCatalog::Batch { batch, .. } => return batch,
+                ReplicaToCatalog::Announce(_) => {}
+                other => panic!("{other:?}"),
+            }
         }
+    }
+
+    async fn receive(&mut self) -> ReplicaToCatalog {
+        in_time(self.link.receive()).await.expect("the link stays open").0
+    }
+
+    /// Waits until the leader has handled all earlier messages, and returns what it has announced in the meantime.
+    async fn settle(&mut self) -> Vec<Announcement> {
+        self.link.send(&CatalogToReplica::Renew { asked_at: Duration::ZERO }, None);
+        let mut announcements = Vec::new();
+        loop {
+            match self.receive().await {
+                ReplicaToCatalog::Granted { .. } => return announcements,
+                ReplicaToCatalog::Announce(announcement) => announcements.push(announcement),
+                _ => {}
+            }
+        }
+    }
+
+    /// Appends an entry that the only follower does not store yet. Returns its announcement, if there is one.
+    async fn append(&mut self, operations: Vec<Operation>) -> Option<Announcement> {
+        let node = &self.cluster.node;
+        self.cluster.followers[0].answer(Answers::Heartbeats);
+        let before = node.log.bounds().last;
+        let command = LogCommand::encode(&Command { time: node.clock.now(), ..Command::new(operations) });
+        let raft = node.raft.clone();
+        tokio::spawn(async move { raft.client_write(command).await });
+        wait_until("the entry is appended", || node.log.bounds().last > before).await;
+        self.settle().await.pop()
+    }
+
+    async fn confirm_announcement(&mut self, announcement: &Announcement) {
+        self.link.send(&CatalogToReplica::Confirmed(announcement.entry), None);
+        self.settle().await;
+    }
+
+    /// Lets all appended entries be committed and applied. Returns the released index.
+    async fn commit(&mut self) -> u64 {
+        self.cluster.commit().await;
+        self.settle().await;
+        self.cluster.node.gate.released()
     }
 
     fn confirm(&self, index: u64) {
         let checksum = self.cluster.state.checksum_at(index).unwrap();
         let reply = PublishReply { applied: index, exposed: index, checksum, needs_inventory: false };
         self.link.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+    }
+}
+
+impl Cluster {
+    async fn commit(&self) {
+        self.followers[0].answer(Answers::All);
+        wait_until("all entries are applied", || self.state.last_applied() == self.node.log.bounds().last).await;
     }
 }
 
@@ -84,4 +144,90 @@ async fn the_catalog_gets_no_lease_while_a_second_one_is_running() {
         catalog.link.send(&renew, None);
         catalog.confirm(index);
     }
+}
+
+#[tokio::test]
+async fn an_entry_is_released_without_its_publication_once_it_and_all_before_it_are_confirmed() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let first = catalog.append(vec![buy(1)]).await.unwrap();
+    assert_eq!((first.entry.index, &first.stocks), (start + 1, &vec!["A".parse().unwrap()]));
+    let second = catalog.append(vec![buy(2)]).await.unwrap();
+    let rejected = catalog.append(vec![trade("many", "A", Side::Buy, 2_000_000).into()]).await;
+    assert_eq!(rejected, None, "the stock stays cached");
+    catalog.confirm_announcement(&second).await;
+    assert_eq!(catalog.commit().await, start);
+    catalog.confirm_announcement(&first).await;
+    assert_eq!((cluster.node.gate.released(), cluster.node.gate.catalog_exposed()), (start + 3, start));
+}
+
+#[tokio::test]
+async fn an_entry_that_changes_more_than_was_announced_waits_for_its_publication() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let announcement = catalog.append(vec![buy(1), listing("B", 1).into()]).await.unwrap();
+    catalog.confirm_announcement(&announcement).await;
+    assert_eq!(catalog.commit().await, start);
+    catalog.confirm(start + 1);
+    in_time(cluster.node.gate.pass(start + 1)).await.unwrap();
+}
+
+/// The catalog may have restarted in between, and would then show the old quantity.
+#[tokio::test]
+async fn a_confirmation_does_not_outlast_its_link() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let announcement = catalog.append(vec![buy(1)]).await.unwrap();
+    catalog.confirm_announcement(&announcement).await;
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    assert_eq!(catalog.commit().await, start);
+}
+
+#[tokio::test]
+async fn a_confirmation_releases_nothing_while_a_second_catalog_is_running() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let announcement = catalog.append(vec![buy(1)]).await.unwrap();
+    catalog.confirm_announcement(&announcement).await;
+    start_second_catalog(&cluster).await;
+    cluster.commit().await;
+    catalog.next_batch().await;
+    assert_eq!(cluster.node.gate.released(), start);
+}
+
+/// Raft applies the successor's entry before the publish task has heard that the term is over.
+#[tokio::test]
+async fn a_confirmation_does_not_count_for_another_entry_at_its_index() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let announcement = catalog.append(vec![buy(1)]).await.unwrap();
+    catalog.confirm_announcement(&announcement).await;
+    let mut entry = cluster.node.log.entries(Some(start), 1).unwrap().remove(0);
+    entry.log_id.leader_id.term += 1;
+    cluster.state.apply(&[&entry]).unwrap();
+    catalog.next_batch().await;
+    assert_eq!(cluster.node.gate.released(), start);
+}
+
+#[tokio::test]
+async fn entries_beyond_the_limit_of_announcements_wait_for_their_publication() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    for key in 0..ANNOUNCEMENTS_MAX {
+        let announcement = catalog.append(vec![buy(key)]).await.unwrap();
+        catalog.confirm_announcement(&announcement).await;
+        assert_eq!(catalog.commit().await, announcement.entry.index);
+    }
+    let last = start + ANNOUNCEMENTS_MAX as u64 + 1;
+    assert_eq!(catalog.append(vec![buy("last")]).await, None);
+    assert_eq!(catalog.commit().await, last - 1);
+    catalog.confirm(last);
+    in_time(cluster.node.gate.pass(last)).await.unwrap();
+    assert!(catalog.append(vec![buy("next")]).await.is_some());
 }

@@ -35,7 +35,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
@@ -133,6 +133,7 @@ pub struct LogStore {
     flusher: Arc<Flusher>,
     mark_file: Arc<SyncMarkFile>,
     db: Arc<Database>,
+    appended: Arc<Notify>,
     /// Is called with an event for each truncation. Only the clone that Raft uses has it.
     on_event: Option<OnEvent>,
 }
@@ -186,7 +187,8 @@ impl LogStore {
             // that it covers every acknowledgement.
             file.write(mark, is_last).map_err(|error| failed(error.into()))
         })?;
-        let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db, on_event: None };
+        let log =
+            Self { state, fatal, flusher: Arc::new(flusher), mark_file, db, appended: Arc::default(), on_event: None };
         // Record that the mark's file exists only now that it is durable. Otherwise a crash would look like its
         // deletion.
         log.put_meta(HAS_SYNC_MARK, &())?;
@@ -257,6 +259,17 @@ impl LogStore {
         let start = start.max(self.bounds().first.unwrap_or(start));
         let end = start.saturating_add(u64::try_from(limit).unwrap_or(u64::MAX));
         self.read_disk(&(start..end), MESSAGE_ENTRIES_BYTES_MAX)
+    }
+
+    /// Waits until the log has entries after the index `after` in memory, and returns about 1 MiB of them. They need not
+    /// be durable yet. Only one task may wait here.
+    pub(crate) async fn appended_after(&self, after: u64) -> Vec<Entry> {
+        loop {
+            match self.read_memory(&(after + 1..), MESSAGE_ENTRIES_BYTES_MAX) {
+                Some(entries) if !entries.is_empty() => return entries,
+                _ => self.appended.notified().await,
+            }
+        }
     }
 
     /// Reads about 1 MiB of entries from the disk, from the index `start` on, which verifies their checksums. Returns the
@@ -503,6 +516,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Raft counts the entries as stored only at the callback. They are readable already, so a leader sends them to
         // its followers while its own disk syncs (Raft dissertation, section 10.2.1).
         self.flusher.submit(Box::new(move |result| callback.io_completed(result)));
+        self.appended.notify_one();
         Ok(())
     }
 

@@ -1,0 +1,93 @@
+//! Announcements (R12, R13). The model tries them in every order of events; these tests cover what it leaves out.
+
+use super::*;
+
+const NOW: MonotonicTime = MonotonicTime::from_millis(2_000);
+
+fn entry(index: u64) -> LogPosition {
+    LogPosition { term: 5, index }
+}
+
+fn announce(ledger: &mut Ledger, index: u64, text: &str) -> Vec<(CacheId, InvalidatedStocks)> {
+    ledger.announce(Announcement { entry: entry(index), stocks: vec![name(text)] })
+}
+
+/// The results of the waits that have ended: whether each is current, its version, and whether it may be cached.
+fn ended_waits(ledger: &mut Ledger, now_ms: u64) -> Vec<(Serving, u64, bool)> {
+    let readings = ledger.take_awaited(at(now_ms)).into_values().flatten();
+    readings.map(|(_, reading)| (reading.serving, reading.value.unwrap().version, reading.cacheable)).collect()
+}
+
+#[test]
+fn a_silent_frontend_holds_up_neither_lookups_nor_the_stocks_that_it_lacks() {
+    let mut ledger = leased_ledger();
+    let silent = frontend(&mut ledger, &["B"]);
+    let other = frontend(&mut ledger, &[]);
+    assert_eq!(announce(&mut ledger, 11, "A"), []);
+    assert_eq!(announce(&mut ledger, 12, "B"), [(silent, named("B"))]);
+    assert_eq!(ledger.take_confirmations(NOW), [entry(11)]);
+    let reading = fetch(&mut ledger, other, "B");
+    assert_eq!((reading.serving, reading.cacheable), (Serving::Yes, false));
+    change(&mut ledger, 11, &["A"]);
+    assert!(exposes(&mut ledger, 2_000));
+    assert_eq!(change(&mut ledger, 12, &["B"]), []);
+    assert_eq!(ledger.awaited(NOW), [silent], "the change waits for the invalidation of its announcement");
+}
+
+#[test]
+fn a_lookup_waits_only_for_what_was_confirmed_before_it() {
+    let mut ledger = leased_ledger();
+    let cache = frontend(&mut ledger, &[]);
+    for index in [11, 12] {
+        announce(&mut ledger, index, "A");
+        ledger.take_confirmations(NOW);
+        assert_eq!(fetch(&mut ledger, cache, "A").serving, Serving::Awaits(entry(index)));
+    }
+    assert_eq!(fetch(&mut ledger, cache, "B").serving, Serving::Yes);
+    for (index, cacheable) in [(11, false), (12, true)] {
+        assert_eq!(ended_waits(&mut ledger, 2_000), []);
+        change(&mut ledger, index, &["A"]);
+        assert!(exposes(&mut ledger, 2_000));
+        assert_eq!(ended_waits(&mut ledger, 2_000), [(Serving::Yes, index, cacheable)]);
+    }
+}
+
+#[test]
+fn stocks_return_to_the_cache_if_their_announced_entries_change_nothing() {
+    let mut ledger = leased_ledger();
+    let cache = frontend(&mut ledger, &["A", "B"]);
+    for (index, text) in [(11, "A"), (12, "B")] {
+        announce(&mut ledger, index, text);
+        ledger.acknowledge(cache, vec![name(text)]);
+    }
+    assert_eq!(ledger.take_prefetches(), []);
+    change(&mut ledger, 12, &[]);
+    assert!(exposes(&mut ledger, 2_000));
+    assert_eq!(ledger.take_prefetches(), [(cache, vec![stock("A", 100, 1), stock("B", 100, 1)])]);
+}
+
+#[test]
+fn a_wait_ends_with_a_refusal_if_the_lease_ends_or_the_entry_is_overdue() {
+    for (renewed_at, refusal) in [(2_000, Serving::NoLease), (2_900, Serving::Behind)] {
+        let mut ledger = leased_ledger();
+        let cache = frontend(&mut ledger, &[]);
+        announce(&mut ledger, 11, "A");
+        ledger.take_confirmations(NOW);
+        fetch(&mut ledger, cache, "A");
+        grant(&mut ledger, renewed_at, 1_000, 10);
+        assert_eq!(ended_waits(&mut ledger, 2_999), []);
+        assert_eq!(ended_waits(&mut ledger, 3_000), [(refusal, 1, false)]);
+    }
+}
+
+#[test]
+fn a_discarded_copy_takes_the_announcements_and_the_terms_of_its_log_with_it() {
+    let mut ledger = leased_ledger();
+    announce(&mut ledger, 11, "A");
+    ledger.take_confirmations(NOW);
+    ledger.discard(NOW);
+    assert_eq!(ledger.entry_to_await(None), None);
+    let earlier = LogPosition { term: 1, index: 3 };
+    ledger.announce(Announcement { entry: earlier, stocks: vec![name("A")] });
+    assert_eq!(ledger.take_confirmations(at(2_000 + SILENT_UNTIL_MS)), [earlier]);
+}

@@ -1,0 +1,140 @@
+//! Lets the leader answer a trade as soon as it is applied, without I/O (lease rule R12, ADR 0028).
+//!
+//! Publishing a change takes two round trips: one to the catalog, and one from there to the caches. So the leader
+//! *announces* the stocks of an entry when it appends the entry, and both round trips pass while the followers store
+//! it. The catalog *confirms* when no cache has these stocks any more, and then holds their lookups back until the new
+//! values have followed. Hermes invalidates in the same way (Katsarakis et al., ASPLOS 2020).
+//!
+//! An announcement is only a guess, and safety does not depend on it. After apply, the leader compares it with the
+//! stocks that have really changed. If one is missing, the entry waits for its publication.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bazaar_protocol::{internal::Announcement, status::raft_view::LogPosition};
+use bazaar_shop::{
+    Operation, Side, Stock, StockChange, StockName,
+    inventory::{AccountPosition, Balances},
+    operation::Line,
+};
+
+/// The maximum number of entries that are announced but not exposed. Further entries wait for their publication, so
+/// trades cannot run away from a catalog that is slow to store them.
+pub const ANNOUNCEMENTS_MAX: usize = 32;
+/// Entries are announced only while a commit takes at most this many round trips to the catalog.
+const COMMIT_ROUND_TRIPS_MAX: u32 = 4;
+
+/// An announcement whose entry the catalog has not exposed yet.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Sent {
+    announcement: Announcement,
+    is_confirmed: bool,
+}
+
+/// The announcements that a leader has sent in one term, over one link to the catalog.
+///
+/// Drop it when the term or the link ends. A catalog that has restarted has forgotten what it confirmed, and would show
+/// the old values under its next lease.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Announcer {
+    sent: VecDeque<Sent>,
+}
+
+impl Announcer {
+    /// Records an announcement, and returns whether to send it. Entries must come in log order. `exposed` is the log
+    /// index that the catalog has reported as exposed.
+    pub fn add(&mut self, announcement: &Announcement, exposed: u64) -> bool {
+        self.sent.retain(|sent| sent.announcement.entry.index > exposed);
+        let has_room = self.sent.len() < ANNOUNCEMENTS_MAX;
+        if has_room {
+            self.sent.push_back(Sent { announcement: announcement.clone(), is_confirmed: false });
+        }
+        has_room
+    }
+
+    /// Records that the catalog has confirmed the announcement of `entry`.
+    pub fn confirmed(&mut self, entry: LogPosition) {
+        if let Some(sent) = self.sent.iter_mut().find(|sent| sent.announcement.entry == entry) {
+            sent.is_confirmed = true;
+        }
+    }
+
+    /// Whether the catalog has confirmed an announcement of `entry` that names all the stocks that it has `changed`.
+    pub fn covers(&self, entry: LogPosition, changed: &[StockChange]) -> bool {
+        let Some(sent) = self.sent.iter().find(|sent| sent.announcement.entry == entry) else { return false };
+        sent.is_confirmed && changed.iter().all(|change| sent.announcement.contains(change.stock.name))
+    }
+}
+
+/// Whether announcing saves more time than it costs. It saves a trade up to two round trips, but lookups of its stock
+/// wait for the rest of the commit. So it does not pay if the catalog is near, or if the disks are slow.
+pub fn is_worthwhile(catalog_round_trip: Duration, commit_time: Duration) -> bool {
+    commit_time <= catalog_round_trip * COMMIT_ROUND_TRIPS_MAX
+}
+
+/// Guesses which stocks `operations` will change, sorted by name. `stock` looks a stock up in the applied state.
+///
+/// Operations that this state rejects are left out, so that a sold-out stock stays cached while buyers keep trying.
+pub fn expected_changes(operations: &[Operation], stock: impl Fn(&StockName) -> Option<Stock>) -> Vec<StockName> {
+    let is_accepted = |line: &Line| {
+        // Positions are on disk, so assume an account that is allowed to trade.
+        let quantity = if line.side == Side::Sell { i64::MAX } else { 0 };
+        let position = Some(AccountPosition { quantity, held: 0 });
+        stock(&line.name).is_some_and(|stock| Balances { stock, position }.check(line).is_ok())
+    };
+    let mut names = Vec::new();
+    for operation in operations {
+        let lines = match operation {
+            Operation::Trade(trade) => &[trade.line()],
+            Operation::Basket(basket) => basket.lines.as_slice(),
+            // Listings are rare, and the stocks of the other two would have to be read from disk.
+            Operation::Listing(_) | Operation::OnBasket(_) | Operation::Return(_) => continue,
+        };
+        if lines.iter().all(is_accepted) {
+            names.extend(lines.iter().map(|line| line.name));
+        }
+    }
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_shop::{Cents, Sellers, operation::NewBasket};
+
+    use super::*;
+    use crate::state_machine::tests::{key, trade};
+
+    #[test]
+    fn only_the_stocks_of_operations_that_can_succeed_are_expected_to_change() {
+        let stock = |name: &StockName| {
+            let listed = Stock::new(*name, Cents::new(100).unwrap(), 5);
+            match name.as_str() {
+                "Unknown" => None,
+                "AllHeld" => Some(Stock { held: 5, ..listed }),
+                "Closed" => Some(Stock { is_open: false, ..listed }),
+                _ => Some(Stock { sellers: Sellers::Owners, max_per_account: Some(2), ..listed }),
+            }
+        };
+        let basket = |names: [&str; 2]| {
+            let lines = names.map(|name| trade("k", name, Side::Buy, 1).line()).into();
+            Operation::Basket(NewBasket {
+                key: key("k"),
+                lines,
+                account: None,
+                is_account_implied: false,
+                reference: None,
+                hold_seconds: Some(1),
+            })
+        };
+        let mut operations = vec![trade("k", "C", Side::Sell, 1).into(), basket(["B", "A"]), basket(["D", "AllHeld"])];
+        operations.extend(["A", "Unknown", "AllHeld", "Closed"].map(|name| trade("k", name, Side::Buy, 1).into()));
+        assert_eq!(expected_changes(&operations, stock), ["A", "B", "C"].map(|name| name.parse().unwrap()));
+    }
+
+    #[test]
+    fn announcing_pays_across_zones_but_not_with_a_near_catalog_or_slow_disks() {
+        let pays = |round_trip, commit| is_worthwhile(Duration::from_micros(round_trip), Duration::from_micros(commit));
+        assert_eq!([pays(1_000, 2_500), pays(100, 1_300), pays(1_000, 50_000)], [true, false, false]);
+    }
+}
