@@ -31,7 +31,8 @@
 //! catalog  -> leader     entry 42 is exposed                 the leader answers the client
 //! ```
 //!
-//! If the frontend does not respond, the catalog waits until the frontend's lease has ended.
+//! If the frontend does not respond, the catalog waits until the frontend's lease has ended. Between machines, the
+//! leader *announces* the stock before the commit, so that the frontend has dropped it by then.
 //!
 //! # Where to begin reading
 //!

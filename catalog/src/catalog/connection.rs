@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, PREFETCHES_MAX, Serving},
+    internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, PREFETCHES_MAX},
 };
 use bazaar_server::{http::fair::Client, link::Link};
 
-use super::{Catalog, FRONTENDS_MAX, frontends::Location};
-use crate::{ledger::CacheId, metrics::REFUSED_LOOKUPS};
+use super::{
+    Catalog, FRONTENDS_MAX,
+    frontends::{Location, count_refusal},
+};
+use crate::ledger::CacheId;
 
 type FrontendLink = Link<CatalogToFrontend, FrontendToCatalog>;
 
@@ -66,14 +69,13 @@ impl Catalog {
                 true
             }
             FrontendToCatalog::Fetch(fetches) if fetches.len() <= FETCHES_MAX => {
-                if ledger.serving(now) != Serving::Yes {
-                    REFUSED_LOOKUPS.counter().increment(fetches.len() as u64);
-                }
                 // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
                 let may_cache = !frontends.is_suspended(cache);
                 let read =
                     |fetch: Fetch| ledger.fetch(cache, Fetch { for_cache: fetch.for_cache && may_cache, ..fetch }, now);
-                link.send(&CatalogToFrontend::Fetched(fetches.into_iter().map(read).collect()), None);
+                let readings: Vec<_> = fetches.into_iter().map(read).collect();
+                readings.iter().for_each(|reading| count_refusal(reading.serving));
+                link.send(&CatalogToFrontend::Fetched(readings), None);
                 true
             }
             FrontendToCatalog::Leave => {

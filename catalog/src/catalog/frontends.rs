@@ -20,7 +20,7 @@ use bazaar_protocol::{
 use bazaar_server::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
 
 use crate::{
-    ledger::{CacheId, Ledger},
+    ledger::{CacheId, Ledger, Serving},
     metrics,
 };
 
@@ -143,6 +143,7 @@ impl Frontends {
     /// Sends each frontend the new stock values that it has asked for, as far as they are exposed.
     pub(super) fn send_new_values(&self, ledger: &mut Ledger, now: MonotonicTime) {
         for (cache, readings) in ledger.take_awaited(now) {
+            readings.iter().for_each(|(_, reading)| count_refusal(reading.serving));
             self.send(cache, &CatalogToFrontend::Awaited(readings), None);
         }
         for (cache, stocks) in ledger.take_prefetches() {
@@ -251,5 +252,12 @@ impl Frontends {
         }
         all.sort_by(|first, second| first.public.cmp(&second.public));
         all
+    }
+}
+
+/// Counts a frontend's lookup as refused if its final reading is not current.
+pub(super) fn count_refusal(serving: Serving) {
+    if !matches!(serving, Serving::Yes | Serving::Awaits(_)) {
+        metrics::REFUSED_LOOKUPS.counter().increment(1);
     }
 }

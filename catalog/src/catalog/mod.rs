@@ -151,6 +151,7 @@ impl Catalog {
     pub(crate) fn announce(&self, announcement: Announcement, leader: LinkSender<CatalogToReplica>) {
         *self.announcer.lock() = Some(leader);
         self.update(|ledger, frontends, now| {
+            // No task waits for these acknowledgements, so the span marks only the sending.
             frontends.invalidate(ledger.announce(announcement));
             self.send_due(ledger, frontends, now);
         });

@@ -62,11 +62,14 @@ impl Announcements {
         now: MonotonicTime,
     ) -> Vec<LogPosition> {
         let mut confirmed = Vec::new();
-        for open in &mut self.open {
-            if open.confirmed_at.is_none() && !is_cached(&open.announcement) {
-                open.confirmed_at = Some(now);
-                confirmed.push(open.announcement.entry);
+        for open in self.open.iter_mut().filter(|open| open.confirmed_at.is_none()) {
+            if is_cached(&open.announcement) {
+                // Entries are released and exposed in order. Confirming a later one would help no trade, and its
+                // lookups would wait for a frontend that may be dead.
+                break;
             }
+            open.confirmed_at = Some(now);
+            confirmed.push(open.announcement.entry);
         }
         confirmed
     }
@@ -76,10 +79,10 @@ impl Announcements {
         self.open.iter().any(|open| open.announcement.contains(name))
     }
 
-    /// The entry of the newest confirmed announcement that names this stock, or with `None` any stock.
+    /// The entry of the newest confirmed announcement that names this stock, or with `None` of all of them.
     pub(super) fn newest_confirmed(&self, name: Option<StockName>) -> Option<LogPosition> {
         let mut confirmed = self.open.iter().filter(|open| open.confirmed_at.is_some()).map(|open| &open.announcement);
-        let newest = confirmed.rfind(|open| name.map_or(!open.stocks.is_empty(), |name| open.contains(name)))?;
+        let newest = confirmed.rfind(|open| name.is_none_or(|name| open.contains(name)))?;
         Some(newest.entry)
     }
 

@@ -184,7 +184,11 @@ impl Ledger {
             // Frontends that this process does not know may have any stock in their caches (lease rule R6).
             return Vec::new();
         }
-        let is_cached = |open: &Announcement| self.caches.awaited(|name| open.contains(name), now).next().is_some();
+        // A cache that holds up the pending change would hold up the lookups of later entries too.
+        let is_pending = |name| self.pending.as_ref().is_some_and(|pending| pending.contains(name));
+        let is_cached = |open: &Announcement| {
+            self.caches.awaited(|name| open.contains(name) || is_pending(name), now).next().is_some()
+        };
         self.announcements.confirm(is_cached, now)
     }
 

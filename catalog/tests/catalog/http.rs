@@ -457,7 +457,7 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     let http = bazaar_server::Caller::new();
     let get = async |path| http.http().get(format!("{}{path}", catalog.url)).send().await.unwrap();
     let trade = async {
-        // These two do not wait. They are sent after the others, which have therefore arrived before the trade.
+        // These two do not wait. They also give the others time to arrive before the trade.
         assert_eq!(body(get("/stocks/GameStart?consistency=stale").await).await["data"]["quantity"], 100);
         assert_eq!(body(get("/stocks/BoarCo").await).await["data"]["quantity"], 10);
         cluster.leader.buy("GameStart", 30).await

@@ -12,7 +12,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bazaar_protocol::{internal::Announcement, status::raft_view::LogPosition};
 use bazaar_shop::{
-    Operation, Side, Stock, StockChange, StockName,
+    Operation, Side, Stock, StockName,
     inventory::{AccountPosition, Balances},
     operation::Line,
 };
@@ -58,10 +58,19 @@ impl Announcer {
         }
     }
 
-    /// Whether the catalog has confirmed an announcement of `entry` that names all the stocks that it has `changed`.
-    pub fn covers(&self, entry: LogPosition, changed: &[StockChange]) -> bool {
-        let Some(sent) = self.sent.iter().find(|sent| sent.announcement.entry == entry) else { return false };
-        sent.is_confirmed && changed.iter().all(|change| sent.announcement.contains(change.stock.name))
+    /// The highest log index up to which every entry is `exposed` or *covered*. An entry is covered if it is `applied`,
+    /// and its announcement is confirmed and `is_complete`: it names all the stocks that the entry has changed.
+    ///
+    /// Even an entry that changes nothing needs an announcement, because a list of stocks shows its log index.
+    pub fn covered_through(&self, exposed: u64, applied: u64, is_complete: impl Fn(&Announcement) -> bool) -> u64 {
+        let mut through = exposed;
+        for Sent { announcement, is_confirmed } in &self.sent {
+            let is_next = announcement.entry.index == through + 1;
+            if is_next && through < applied && *is_confirmed && is_complete(announcement) {
+                through += 1;
+            }
+        }
+        through
     }
 }
 
@@ -75,21 +84,21 @@ pub fn is_worthwhile(catalog_round_trip: Duration, commit_time: Duration) -> boo
 ///
 /// Operations that this state rejects are left out, so that a sold-out stock stays cached while buyers keep trying.
 pub fn expected_changes(operations: &[Operation], stock: impl Fn(&StockName) -> Option<Stock>) -> Vec<StockName> {
-    let is_accepted = |line: &Line| {
-        // Positions are on disk, so assume an account that is allowed to trade.
+    let is_accepted = |line: &Line, has_account: bool| {
+        // Positions are on disk, so assume that an account is allowed to trade.
         let quantity = if line.side == Side::Sell { i64::MAX } else { 0 };
-        let position = Some(AccountPosition { quantity, held: 0 });
+        let position = has_account.then_some(AccountPosition { quantity, held: 0 });
         stock(&line.name).is_some_and(|stock| Balances { stock, position }.check(line).is_ok())
     };
     let mut names = Vec::new();
     for operation in operations {
-        let lines = match operation {
-            Operation::Trade(trade) => &[trade.line()],
-            Operation::Basket(basket) => basket.lines.as_slice(),
+        let (lines, account) = match operation {
+            Operation::Trade(trade) => (&[trade.line()][..], &trade.account),
+            Operation::Basket(basket) => (&basket.lines[..], &basket.account),
             // Listings are rare, and the stocks of the other two would have to be read from disk.
             Operation::Listing(_) | Operation::OnBasket(_) | Operation::Return(_) => continue,
         };
-        if lines.iter().all(is_accepted) {
+        if lines.iter().all(|line| is_accepted(line, account.is_some())) {
             names.extend(lines.iter().map(|line| line.name));
         }
     }
@@ -100,7 +109,7 @@ pub fn expected_changes(operations: &[Operation], stock: impl Fn(&StockName) -> 
 
 #[cfg(test)]
 mod tests {
-    use bazaar_shop::{Cents, Sellers, operation::NewBasket};
+    use bazaar_shop::{Cents, Sellers, Trade, operation::NewBasket};
 
     use super::*;
     use crate::state_machine::tests::{key, trade};
@@ -121,14 +130,17 @@ mod tests {
             Operation::Basket(NewBasket {
                 key: key("k"),
                 lines,
-                account: None,
+                account: "ann".parse().ok(),
                 is_account_implied: false,
                 reference: None,
                 hold_seconds: Some(1),
             })
         };
-        let mut operations = vec![trade("k", "C", Side::Sell, 1).into(), basket(["B", "A"]), basket(["D", "AllHeld"])];
-        operations.extend(["A", "Unknown", "AllHeld", "Closed"].map(|name| trade("k", name, Side::Buy, 1).into()));
+        let of_ann = |name, side| Operation::from(Trade { account: "ann".parse().ok(), ..trade("k", name, side, 1) });
+        let without_account = trade("k", "E", Side::Buy, 1).into();
+        let mut operations =
+            vec![without_account, of_ann("C", Side::Sell), basket(["B", "A"]), basket(["D", "AllHeld"])];
+        operations.extend(["A", "Unknown", "AllHeld", "Closed"].map(|name| of_ann(name, Side::Buy)));
         assert_eq!(expected_changes(&operations, stock), ["A", "B", "C"].map(|name| name.parse().unwrap()));
     }
 

@@ -2,7 +2,7 @@
 //! module](super) explains the terms, and the rules R1 to R5 that the comments cite.
 //!
 //! A trade is answered only when no frontend can show the old quantity any more: the catalog has reported the entry as
-//! exposed, or every lease that allows the old value has expired.
+//! exposed or has confirmed its announcement, or every lease that allows the old value has expired.
 //!
 //! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
 //! Cache Consistency" (1989), section 2. `docs/internals/leases.md` lists our rules.

@@ -7,7 +7,8 @@
 //! *Leases* solve this. The catalog may answer lookups only while it holds a lease from the leader, which lasts at most
 //! one *TTL* (`leases.ttl_ms`) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
 //! to allow its responses. Either the catalog reports the entry as *exposed*, which means that no cache has older
-//! values, or the leader waits until the catalog's lease has ended.
+//! values, or the leader waits until the catalog's lease has ended. An *announcement* lets the caches drop the old
+//! values early, so that the leader need not wait for the exposure.
 //!
 //! # The parts
 //!
@@ -33,7 +34,7 @@
 //!
 //! - R1: a lease ends at most one TTL after the leader sent a message that a quorum has acknowledged.
 //! - R2: every lease has a floor, which is not below any released index.
-//! - R3: an entry is released by the catalog's confirmation, or by the end of all leases with a lower floor.
+//! - R3: an entry is released by its exposure, or by the end of all leases with a lower floor.
 //! - R4: a new leader releases only confirmed entries until the leases of earlier leaders have ended.
 //! - R5: every response waits for the release of the entries that it shows. That includes reads.
 //! - R10: a catalog that delays trades gets no lease.

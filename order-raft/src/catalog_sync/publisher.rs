@@ -149,6 +149,10 @@ impl Publisher {
             };
             return None;
         }
+        if matches!(self.copy, CatalogCopy::At(index) if reply.applied < index) {
+            // Another replica has told the catalog to discard its copy, and with it all announcements.
+            self.caught_up = false;
+        }
         // The catalog has caught up if it has exposed all that was applied when the call was sent. But sending an
         // inventory can take minutes, so after one, the catalog must have exposed all that is applied now.
         let current = if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
@@ -304,6 +308,16 @@ mod tests {
         assert_eq!(publisher.acknowledged_until(at(900)), Some(at(5)));
         publisher.step(PublisherEvent::Connected(true), at(901));
         assert_eq!(publisher.acknowledged_until(at(902)), None);
+    }
+
+    #[test]
+    fn a_catalog_whose_copy_has_gone_back_must_catch_up_again() {
+        let mut publisher = leading(3);
+        publisher.step(reply(3), MonotonicTime::ZERO);
+        publisher.step(PublisherEvent::Applied(4), MonotonicTime::ZERO);
+        assert!(publisher.is_caught_up());
+        publisher.step(reply(0), MonotonicTime::ZERO);
+        assert!(!publisher.is_caught_up());
     }
 
     #[test]

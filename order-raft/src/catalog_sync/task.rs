@@ -34,10 +34,7 @@ use crate::{
         log_store::{LogStore, view::position},
         types::Entry,
     },
-    state_machine::{
-        ReplicatedState, index_of,
-        recent::{RecentEntry, RecentRange},
-    },
+    state_machine::{ReplicatedState, index_of, recent::RecentRange},
 };
 
 /// The maximum number of stock changes that the leader sends to the catalog in one batch. The limit is approximate,
@@ -78,8 +75,8 @@ struct Publishing {
     announcer: Option<Announcer>,
     /// The last log index that the current announcer has been shown.
     examined: u64,
-    /// The moving average of the time that a batch takes, without its wait for frontends. The link's pings would
-    /// overstate a short distance, because they are sent together with all other periodic work.
+    /// The moving average of the time that a batch takes, without its wait for frontends. Unlike the link's pings, it
+    /// is measured under the same load as the commits with which it is compared.
     round_trip: Duration,
     /// The link to the catalog; `None` while the catalog is not connected.
     link: Option<CatalogLink>,
@@ -277,12 +274,9 @@ impl Publishing {
             self.examined = applied.index;
         }
         let announcer = self.announcer.get_or_insert_default();
-        let is_covered =
-            |entry: &RecentEntry| announcer.covers(LogPosition { index: entry.index, ..applied }, &entry.changed);
-        if let Some(index) = self.task.state.last_index_while(self.task.gate.catalog_exposed(), is_covered) {
-            // Another thread may have applied further entries, whose term was not checked above.
-            self.task.gate.covered(index.min(applied.index));
-        }
+        let PublishTask { state, gate, .. } = &self.task;
+        let is_complete = |sent: &Announcement| state.has_changed_only(sent.entry.index, |name| sent.contains(name));
+        gate.covered(announcer.covered_through(gate.catalog_exposed(), applied.index, is_complete));
     }
 
     /// Whether new entries should be announced now.
@@ -290,7 +284,7 @@ impl Publishing {
         self.announcer.is_some() && announcer::is_worthwhile(self.round_trip, self.task.holder.commit_time())
     }
 
-    /// Tells the catalog which stocks a new entry of this leader is expected to change, if any.
+    /// Tells the catalog which stocks a new entry of this leader is expected to change.
     fn announce(&mut self, entry: &Entry) {
         self.examined = entry.log_id.index;
         let EntryPayload::Normal(command) = &entry.payload else { return };
@@ -299,7 +293,6 @@ impl Publishing {
         let stocks = announcer::expected_changes(&decoded.operations, |name| self.task.state.stock(name));
         let announcement = Announcement { entry: position(entry.log_id), stocks };
         if Some(announcement.entry.term) == self.leads
-            && !announcement.stocks.is_empty()
             && let Some(announcer) = &mut self.announcer
             && announcer.add(&announcement, self.task.gate.catalog_exposed())
         {

@@ -391,9 +391,10 @@ impl ReplicatedState {
         self.recent.lock().after(previous, changes_max)
     }
 
-    /// See [`RecentChanges::last_index_while`].
-    pub fn last_index_while(&self, previous: u64, holds: impl Fn(&RecentEntry) -> bool) -> Option<u64> {
-        self.recent.lock().last_index_while(previous, holds)
+    /// Whether the entry at `index` is known to have changed only stocks for which `is_expected` holds.
+    pub fn has_changed_only(&self, index: u64, is_expected: impl Fn(StockName) -> bool) -> bool {
+        let recent = self.recent.lock();
+        recent.changes_at(index).is_some_and(|changes| changes.iter().all(|change| is_expected(change.stock.name)))
     }
 
     /// The checksum of all stocks at a log index; `None` if that index is not applied yet, or no longer in memory.

@@ -80,14 +80,13 @@ impl RecentChanges {
         }
     }
 
-    /// The highest applied log index up to which `holds` is true for every entry after `previous` that has changed a
-    /// stock. Returns `None` if some of the entries are no longer in memory.
-    pub fn last_index_while(&self, previous: u64, holds: impl Fn(&RecentEntry) -> bool) -> Option<u64> {
-        if previous < self.covers_after {
+    /// The changes of the entry at `index`; `None` if that is not applied yet, or no longer in memory.
+    pub fn changes_at(&self, index: u64) -> Option<&[StockChange]> {
+        if index <= self.covers_after || index > self.applied {
             return None;
         }
-        let first = self.entries.partition_point(|entry| entry.index <= previous);
-        Some(self.entries.range(first..).find(|entry| !holds(entry)).map_or(self.applied, |entry| entry.index - 1))
+        let found = self.entries.binary_search_by_key(&index, |entry| entry.index);
+        Some(found.map_or(&[], |position| &self.entries[position].changed))
     }
 
     /// Merges the changes of the entries after the index `previous`. It takes whole entries, and stops once it has at
@@ -182,6 +181,7 @@ mod tests {
         let large = RecentEntry { checksum, ..entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]) };
         recent.extend([large, entry(12, &[change(0, 2, 3)])], 12);
         assert_eq!(after(&recent, 10, 100), None);
+        assert_eq!([11, 12, 13].map(|index| recent.changes_at(index)), [None, Some(&[change(0, 2, 3)][..]), None]);
         assert_eq!(
             [10, 11, 12].map(|index| recent.checksum_at(index)),
             [None, Some(checksum), Some(Default::default())]

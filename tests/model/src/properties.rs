@@ -7,7 +7,7 @@ use std::{any::Any, fmt};
 
 use bazaar_catalog::ledger::Serving;
 use bazaar_frontend::lookup::cache::Lookup;
-use bazaar_protocol::{MonotonicTime, status::raft_view::LogPosition};
+use bazaar_protocol::{MonotonicTime, internal::Announcement, status::raft_view::LogPosition};
 
 use crate::{
     goals::{Goal, Goals},
@@ -160,16 +160,14 @@ fn learn_exposure(state: &mut State, record: &mut Record) {
 fn release_announced(state: &mut State, record: &mut Record) {
     for replica in 0..state.replicas.len() {
         let known = state.replicas[replica].clone();
-        let Some(term) = known.release.term().filter(|_| known.applied >= known.own_first) else { continue };
-        for index in known.release.catalog_exposed() + 1..=known.applied {
-            let changed = state.log.batch(index - 1, index).changes;
-            if !changed.is_empty() && !known.announcer.covers(LogPosition { term, index }, &changed) {
-                break;
-            }
-            if state.replica(replica).release.covered(index) && !changed.is_empty() {
-                record.goals.add(Goal::AnsweredByAnnouncement);
-                record.note(|| format!("{} finds index {index} covered by its announcement", replica_name(replica)));
-            }
+        let is_complete = |sent: &Announcement| {
+            let changes = state.log.batch(sent.entry.index - 1, sent.entry.index).changes;
+            changes.iter().all(|change| sent.contains(change.stock.name))
+        };
+        let index = known.announcer.covered_through(known.release.catalog_exposed(), known.applied, is_complete);
+        if state.replica(replica).release.covered(index) && index > known.own_first {
+            record.goals.add(Goal::AnsweredByAnnouncement);
+            record.note(|| format!("{} finds index {index} covered by its announcement", replica_name(replica)));
         }
     }
 }

@@ -19,12 +19,13 @@ fn ended_waits(ledger: &mut Ledger, now_ms: u64) -> Vec<(Serving, u64, bool)> {
 }
 
 #[test]
-fn a_silent_frontend_holds_up_neither_lookups_nor_the_stocks_that_it_lacks() {
+fn a_silent_frontend_holds_up_neither_lookups_nor_earlier_entries() {
     let mut ledger = leased_ledger();
     let silent = frontend(&mut ledger, &["B"]);
     let other = frontend(&mut ledger, &[]);
     assert_eq!(announce(&mut ledger, 11, "A"), []);
     assert_eq!(announce(&mut ledger, 12, "B"), [(silent, named("B"))]);
+    announce(&mut ledger, 13, "A");
     assert_eq!(ledger.take_confirmations(NOW), [entry(11)]);
     let reading = fetch(&mut ledger, other, "B");
     assert_eq!((reading.serving, reading.cacheable), (Serving::Yes, false));
@@ -32,6 +33,26 @@ fn a_silent_frontend_holds_up_neither_lookups_nor_the_stocks_that_it_lacks() {
     assert!(exposes(&mut ledger, 2_000));
     assert_eq!(change(&mut ledger, 12, &["B"]), []);
     assert_eq!(ledger.awaited(NOW), [silent], "the change waits for the invalidation of its announcement");
+}
+
+#[test]
+fn nothing_is_confirmed_behind_a_change_that_waits_for_a_frontend() {
+    let mut ledger = leased_ledger();
+    let cache = frontend(&mut ledger, &["B"]);
+    change(&mut ledger, 11, &["B"]);
+    announce(&mut ledger, 12, "A");
+    assert_eq!(ledger.take_confirmations(NOW), []);
+    ledger.acknowledge(cache, Vec::new());
+    assert_eq!(ledger.take_confirmations(NOW), [entry(12)]);
+}
+
+/// The leader may have shown the entry's log index in a list of its own.
+#[test]
+fn a_list_waits_even_for_an_entry_without_stocks() {
+    let mut ledger = leased_ledger();
+    ledger.announce(Announcement { entry: entry(11), stocks: Vec::new() });
+    ledger.take_confirmations(NOW);
+    assert_eq!([None, Some(name("A"))].map(|of| ledger.entry_to_await(of)), [Some(entry(11)), None]);
 }
 
 #[test]

@@ -64,6 +64,8 @@ impl<'a> FakeCatalog<'a> {
     }
 
     /// Appends an entry that the only follower does not store yet. Returns its announcement, if there is one.
+    ///
+    /// This bypasses the proposer, which measures the commits. So announcing always seems worthwhile to the leader.
     async fn append(&mut self, operations: Vec<Operation>) -> Option<Announcement> {
         let node = &self.cluster.node;
         self.cluster.followers[0].answer(Answers::Heartbeats);
@@ -154,11 +156,13 @@ async fn an_entry_is_released_without_its_publication_once_it_and_all_before_it_
     let first = catalog.append(vec![buy(1)]).await.unwrap();
     assert_eq!((first.entry.index, &first.stocks), (start + 1, &vec!["A".parse().unwrap()]));
     let second = catalog.append(vec![buy(2)]).await.unwrap();
-    let rejected = catalog.append(vec![trade("many", "A", Side::Buy, 2_000_000).into()]).await;
-    assert_eq!(rejected, None, "the stock stays cached");
+    let rejected = catalog.append(vec![trade("many", "A", Side::Buy, 2_000_000).into()]).await.unwrap();
+    assert_eq!(rejected.stocks, [], "the stock stays cached");
     catalog.confirm_announcement(&second).await;
     assert_eq!(catalog.commit().await, start);
     catalog.confirm_announcement(&first).await;
+    assert_eq!(cluster.node.gate.released(), start + 2);
+    catalog.confirm_announcement(&rejected).await;
     assert_eq!((cluster.node.gate.released(), cluster.node.gate.catalog_exposed()), (start + 3, start));
 }
 
