@@ -248,8 +248,9 @@ impl Detector {
             self.events.note(vote.leader_id.term, event);
             // Voters ignore an ordinary candidate shortly after a message from the leader (Raft dissertation, section
             // 4.2.3). The candidate of a leadership transfer is exempt (section 3.10), so this replica sends itself the
-            // message that the leader would have sent.
-            let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, own, last_log_id)).await.ok()?;
+            // message that the leader would have sent. It names no entry, because Raft would wait for the sync of that
+            // entry, and give up if the disk is slow. The sync of the vote covers the log anyway.
+            let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, own, None)).await.ok()?;
         }
         Some(LostLeader { vote, last_log_id })
     }

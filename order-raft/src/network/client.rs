@@ -263,6 +263,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let link = self.link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::PreVote(request, caller)).await?;
+        // Raft may now start the election, and syncs its own vote before it calls `vote`. Hold back the election timer
+        // already, or it could expire during that sync and start yet another election.
+        if response.vote_granted {
+            self.network.peers.note_voting();
+        }
         Ok(response)
     }
 
