@@ -462,7 +462,7 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
         assert_eq!(body(get("/stocks/BoarCo").await).await["data"]["quantity"], 10);
         cluster.leader.buy("GameStart", 30).await
     };
-    let (responses, _) = tokio::join!(biased; futures::future::join_all(paths.map(|path| get(path))), trade);
+    let (responses, _) = tokio::join!(biased; futures::future::join_all(paths.map(get)), trade);
     for (path, response) in paths.iter().zip(responses) {
         let text = response.text().await.unwrap();
         assert!(text.contains(r#""quantity":70"#), "{path}: {text}");
