@@ -162,7 +162,7 @@ run_tests() {
 build() {
   local quiet=(--quiet)
   if [ ! -x "$bin/bazaar" ]; then
-    echo "downloading and building; the first time, this takes about 11 minutes on two cores with Linux" >&2
+    echo "downloading and building; the first time, this takes 5 to 17 minutes on two cores with Linux" >&2
     # Show the progress.
     [ ! -t 2 ] || quiet=()
   fi
