@@ -15,7 +15,7 @@ use bazaar_order_raft::state_machine::{
 use bazaar_protocol::{ErrorKind, status::events::EventDetails};
 use bazaar_shop::{Cents, apply::Changes};
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, stop_and_compact, trade};
 
 async fn metrics(cluster: &Cluster, id: u64) -> Result<String> {
     Ok(cluster.client().get(cluster.metrics_url(Name::Replica(id))).send().await?.text().await?)
@@ -148,11 +148,11 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
 async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
+    // A follower that lags would have too few orders.
+    cluster.check(Some(&records)).await?;
     for (id, folder) in [(1, "state"), (2, "raft")] {
         let name = Name::Replica(id);
-        cluster.stop(name).await?;
-        cluster.restart(name).await?;
-        cluster.kill(name);
+        stop_and_compact(&mut cluster, id).await?;
         flip(&largest(&cluster.data(name).join(folder), "0", ".sst")?, |bytes| bytes / 3)?;
         cluster.launch(name, false)?;
         let reason = repaired(&cluster, id, 1).await?;

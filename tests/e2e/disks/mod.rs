@@ -16,6 +16,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::wait_success, faults::disk::files, wait_until};
+use bazaar_order_raft::state_machine::snapshot::current_generation;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Options};
 
 /// Frequent snapshots, with almost no log after them.
 const SMALL_SNAPSHOTS: &str = "raft.snapshot_every_entries = 40\nraft.log_kept_entries = 5";
@@ -56,6 +58,25 @@ fn orders_table(state: &Path) -> Result<PathBuf> {
     Ok(found.max_by_key(|(bytes, _)| bytes.len()).context("no table has orders")?.1)
 }
 
+/// Stops a replica, and compacts its log and its state into one table file for each column family.
+///
+/// Call this before you damage a table. Otherwise RocksDB rewrites the tables soon after the next start, and the test
+/// may damage a file that is no longer in use.
+async fn stop_and_compact(cluster: &mut Cluster, id: u64) -> Result<()> {
+    let data = cluster.data(Name::Replica(id));
+    cluster.stop(Name::Replica(id)).await?;
+    let mut everything = CompactOptions::default();
+    everything.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    for path in [data.join("raft"), current_generation(&data.join("state"))?] {
+        let families = DB::list_cf(&Options::default(), &path)?;
+        let db = DB::open_cf(&Options::default(), &path, &families)?;
+        for family in families.iter().filter_map(|name| db.cf_handle(name)) {
+            db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &everything);
+        }
+    }
+    Ok(())
+}
+
 /// Flips a bit in a file, and thus in all its hard links.
 fn flip(file: &Path, at: fn(usize) -> usize) -> Result<()> {
     let mut bytes = fs::read(file)?;
@@ -87,8 +108,7 @@ async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
 /// Makes `leader` lead, and flips a bit in a stored order of each of these running replicas, after their scrubs.
 async fn damage_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> Result<()> {
     for &id in ids {
-        // This writes the orders to files, and empties the caches.
-        cluster.stop(Name::Replica(id)).await?;
+        stop_and_compact(cluster, id).await?;
         cluster.restart(Name::Replica(id)).await?;
         cluster.wait_scrubbed(id).await?;
     }

@@ -7,7 +7,10 @@ use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::files, wait
 use bazaar_order_raft::state_machine::{snapshot::current_generation, store::StateDb};
 use bazaar_protocol::ErrorKind;
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, flip, largest, purged, repaired, trade};
+use super::{
+    SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, flip, largest, purged, repaired, stop_and_compact,
+    trade,
+};
 
 /// Returns a cluster in which these replicas have noticed a damaged order, while replica 3 led. No log has that
 /// order, and no repair has begun before the last of them has noticed it.
@@ -107,7 +110,7 @@ async fn replicas_that_wait_for_each_other_do_not_quote_each_other() -> Result<(
 async fn a_missing_file_of_the_state_is_noticed_by_the_next_snapshot() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "100").await?;
-    cluster.stop(Name::Replica(1)).await?;
+    stop_and_compact(&mut cluster, 1).await?;
     cluster.restart(Name::Replica(1)).await?;
     cluster.wait_scrubbed(1).await?;
     fs::remove_file(largest(&cluster.data(Name::Replica(1)).join("state"), "0", ".sst")?)?;
@@ -148,7 +151,7 @@ async fn a_leader_whose_only_follower_needs_its_damaged_snapshot_takes_the_state
     cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(3))).send().await?.error_for_status()?;
     purged(&cluster, 3).await?;
     damage_old_orders(&mut cluster, &[3], 3).await?;
-    // After the restart, a compaction can have given the state files of its own. Another bit, in case it has not.
+    // Since the compaction, the state shares no files with the checkpoint.
     flip(&largest(&checkpoint(&cluster.data(Name::Replica(3)))?, "0", ".sst")?, |bytes| bytes / 3)?;
     cluster.stop(Name::Replica(2)).await?;
     fs::remove_dir_all(cluster.data(Name::Replica(2)).join("raft"))?;

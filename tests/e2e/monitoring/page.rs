@@ -4,8 +4,15 @@ use std::{env, fs, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
-    Cluster, Name, cluster::REPLICAS, command::Running, process::binary, project, tokens::tokens_file,
+    Cluster, Name,
+    cluster::REPLICAS,
+    command::Running,
+    process::{binary, send_signal},
+    project,
+    tokens::tokens_file,
+    wait_until,
 };
+use bazaar_protocol::status::events::EventDetails;
 use tempfile::TempDir;
 
 use crate::{browser::Browser, commands::local_cluster::Local};
@@ -334,7 +341,13 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> Result<()> {
-    let local = Local::prepare()?;
+    let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
+    let mut prepared = Cluster::prepare("")?;
+    if screenshots.is_some() {
+        // The picture shows how long the failover has taken.
+        prepared = prepared.with_product_timeouts()?;
+    }
+    let local = Local { prepared };
     fs::copy(project().join("config/stocks.toml"), local.prepared.folder().join("stocks.toml"))?;
     let page = Browser::open(local.prepared.folder()).await?;
     let started = local.succeeds(&["start"])?;
@@ -343,7 +356,6 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     page.go(url.trim()).await?;
     page.wait_for("the buttons are visible", "!!document.querySelector('.node.leader [data-verb]')?.offsetParent")
         .await?;
-    let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
     if let Some(folder) = &screenshots {
         go_shopping(&page).await?;
         page.screenshot(WIDE, &folder.join("market.png")).await?;
@@ -351,7 +363,7 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     }
     let mut workload = Command::new(binary("bazaar"));
     workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "1", "--url"]);
-    let _workload = Running::start(workload.arg(local.prepared.url()))?;
+    let workload = Running::start(workload.arg(local.prepared.url()))?;
     let seconds = if screenshots.is_some() { 50 } else { 1 };
     let points =
         format!("document.querySelector('.chart polyline').getAttribute('points').split(' ').length > {seconds}");
@@ -363,7 +375,8 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
         let buttons = format!("[...document.querySelectorAll('#part-cluster:not([aria-disabled]) {node} button')]");
         page.wait_for(verbs, &format!("{buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'")).await
     };
-    page.send_keys(&format!("{node} [data-verb=isolate]"), ENTER).await?;
+    let isolate = format!("{node} [data-verb=isolate]");
+    strand_a_trade(&local.prepared, &workload, page.send_keys(&isolate, ENTER)).await?;
     offers(&node, "kill pause restart heal").await?;
     page.wait_for("the old leader's entry conflicts", "!!document.querySelector('#log .cell.conflicting')").await?;
     page.wait_for_text("#failovers", "Orders lost: 0").await?;
@@ -400,6 +413,34 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     let errors = page.console_errors().await?;
     ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
     Ok(())
+}
+
+/// Cuts the leader off with `isolate`, and makes sure that a trade reaches its log only after that.
+///
+/// A running workload is not enough. If the followers have received the last entry before the cut, they commit it, and
+/// the clients that wait for it send nothing that could conflict.
+async fn strand_a_trade(
+    cluster: &Cluster,
+    workload: &Running,
+    isolate: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let (_, known) = cluster.get(&format!("{}/leader", cluster.url())).await?;
+    let leader = known["data"]["leader"].as_u64().context("the frontend knows no leader")?;
+    let trade = async |key| {
+        // The frontend can give up before the election is over.
+        let answer = async || cluster.trade(key, "GameStart", "buy", 1).await.ok().filter(|(status, _)| *status == 200);
+        wait_until("the trade is answered", answer).await
+    };
+    send_signal(workload.child.id(), "STOP")?;
+    // Trades are answered in order, so none of the workload is in flight after this one.
+    trade("before-the-cut").await?;
+    let after_the_cut = async {
+        let is_isolated = async || cluster.events(leader).await.ok()?.contains(&EventDetails::Isolated).then_some(());
+        wait_until("the leader is isolated", is_isolated).await?;
+        send_signal(workload.child.id(), "CONT")?;
+        trade("after-the-cut").await
+    };
+    tokio::try_join!(isolate, after_the_cut).map(drop)
 }
 
 /// Fills every panel of the market, for its screenshot.
