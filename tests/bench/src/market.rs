@@ -1,8 +1,9 @@
 //! Lookups and trades, and the long run that adds baskets and holds to them.
 
-use std::fmt::Write as _;
+use std::{cell::RefCell, fmt::Write as _, time::Instant};
 
 use anyhow::{Result, ensure};
+use hdrhistogram::Histogram;
 use rand::{distr::weighted::WeightedIndex, prelude::Distribution, random_range};
 use serde_json::Value;
 use uuid::Uuid;
@@ -34,13 +35,15 @@ struct Customer {
     market: Market,
     /// `None` if all stocks are equally popular.
     popularity: Option<WeightedIndex<f64>>,
+    /// The latencies of all lookups so far. Among the trades, a slower lookup would go unnoticed.
+    lookups_us: RefCell<Histogram<u64>>,
 }
 
 impl Customer {
     fn new(market: Market) -> Result<Self> {
         let weights = (1..=market.stocks).map(|rank| (rank as f64).powf(-ZIPF_EXPONENT));
         let popularity = if market.is_skewed { Some(WeightedIndex::new(weights)?) } else { None };
-        Ok(Self { market, popularity })
+        Ok(Self { market, popularity, lookups_us: RefCell::new(Histogram::new(3)?) })
     }
 
     fn stock(&self) -> usize {
@@ -55,7 +58,9 @@ impl Customer {
         if random_range(0..100) < self.market.trades_percent {
             client.post("/orders", &format!(r#"{{"name":"S{stock}","type":"buy","quantity":1}}"#)).await?;
         } else {
+            let sent = Instant::now();
             client.get(&format!("/stocks/S{stock}")).await?;
+            self.lookups_us.borrow_mut().record(u64::try_from(sent.elapsed().as_micros())?)?;
         }
         Ok(())
     }
@@ -63,7 +68,11 @@ impl Customer {
 
 pub async fn load(server: &impl Server, clients: u64, market: Market, duration_s: u64) -> Result<LoadResult> {
     let customer = Customer::new(market)?;
-    drive(server, clients, Limit::Seconds(duration_s), async |client| customer.look_up_or_trade(client).await).await
+    let step = async |client: &mut Client| customer.look_up_or_trade(client).await;
+    let result = drive(server, clients, Limit::Seconds(duration_s), step).await?;
+    let lookups = customer.lookups_us.into_inner();
+    let lookups_us = (!lookups.is_empty()).then(|| (lookups.value_at_quantile(0.5), lookups.value_at_quantile(0.99)));
+    Ok(LoadResult { lookups_us, ..result })
 }
 
 /// Sends large batches of trades. Each trade counts as an operation.

@@ -84,10 +84,13 @@ fn a_quick_run_measures_baskets_holds_accounts_and_pages() {
 
 #[test]
 fn a_quick_run_measures_trades_and_writes_the_results() {
-    let (printed, document) = quick_run("--only=hot-trades-64");
+    let (printed, document) = quick_run("--only=hot-trades-64,wide-mixed-64");
     assert!(printed.lines().any(|line| line.trim_start().starts_with("hot-trades-64")), "{printed}");
 
+    assert!(document["points"][1]["lookups_us"]["p99"].as_f64().unwrap() > 0.0, "{printed}");
+
     let point = &document["points"][0];
+    assert!(point["lookups_us"].is_null(), "{point}");
     assert_eq!(point["name"], "hot-trades-64");
     assert!(point["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{point}");
     let groups = |figures: &Value| figures.as_object().unwrap().keys().cloned().collect::<BTreeSet<String>>();

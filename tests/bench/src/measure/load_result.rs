@@ -12,6 +12,8 @@ pub struct LoadResult {
     pub rate_per_s: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
+    /// The median and the 99th percentile of the lookups alone, in microseconds. `None` if they were not measured.
+    pub lookups_us: Option<(u64, u64)>,
 }
 
 impl LoadResult {
@@ -19,6 +21,6 @@ impl LoadResult {
         let operations = latencies_us.len();
         let rate_per_s = operations as f64 / duration.as_secs_f64();
         let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1_000.0;
-        Self { operations, rate_per_s, p50_ms: ms(0.5), p99_ms: ms(0.99) }
+        Self { operations, rate_per_s, p50_ms: ms(0.5), p99_ms: ms(0.99), lookups_us: None }
     }
 }

@@ -17,6 +17,7 @@ pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
     latencies_us.sort_unstable();
     let ms = |quantile: f64| at_quantile(&latencies_us, quantile) as f64 / 1_000.0;
     Ok(LoadResult {
+        lookups_us: None,
         operations: latencies_us.len() as u64,
         rate_per_s: value(printed, "tps = ").context("pgbench printed no rate")?,
         p50_ms: ms(0.5),

@@ -22,6 +22,9 @@ pub struct Point {
     pub rate_per_s: Spread,
     pub p50_ms: Spread,
     pub p99_ms: Spread,
+    /// The `p50` and the `p99` of the lookups alone, each as the median of the repeats.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lookups_us: BTreeMap<String, f64>,
     /// CPU share of other programs and of other guests of the host, in the worst repeat.
     pub others_percent: f64,
     /// CPU share of everything on this machine.
@@ -58,6 +61,7 @@ impl Point {
             rate_per_s: spread(&|repeat| repeat.result.rate_per_s),
             p50_ms: spread(&|repeat| repeat.result.p50_ms),
             p99_ms: spread(&|repeat| repeat.result.p99_ms),
+            lookups_us: lookups_us(&repeats),
             others_percent: spread(&others).max,
             busy_percent: spread(&|repeat| repeat.usage.busy_percent),
             cpu_us_per_operation: per_operation(&repeats, |repeat| &repeat.usage.cpu_s, |cpu_s| cpu_s * 1e6),
@@ -85,9 +89,21 @@ impl Point {
         Some(self.rate_per_s.median / self.postgres.as_ref()?.rate_per_s.median)
     }
 
+    /// The rate as a multiple of PostgreSQL's behind the HTTP server.
+    pub fn ratio_over_http(&self) -> Option<f64> {
+        Some(self.rate_per_s.median / self.postgres_over_http.as_ref()?.rate_per_s.median)
+    }
+
     pub fn is_noisy(&self) -> bool {
         self.others_percent > NOISE_PERCENT_MAX
     }
+}
+
+/// See [`Point::lookups_us`].
+fn lookups_us(repeats: &[Repeat]) -> BTreeMap<String, f64> {
+    let (p50s, p99s): (Vec<u64>, Vec<u64>) = repeats.iter().filter_map(|repeat| repeat.result.lookups_us).unzip();
+    let median = |values: Vec<u64>| Some(Spread::of(values.into_iter().map(|value| value as f64))?.median);
+    [("p50", p50s), ("p99", p99s)].into_iter().filter_map(|(name, all)| Some((name.to_owned(), median(all)?))).collect()
 }
 
 /// The usage of each group in all repeats, divided by the number of operations.
@@ -118,7 +134,8 @@ pub(crate) mod tests {
             cpu_s: [("leader".to_owned(), leader_cpu_s), ("client".to_owned(), 0.01)].into(),
             written_bytes: [("leader".to_owned(), 500_000)].into(),
         };
-        let result = LoadResult { operations: 1_000, rate_per_s, p50_ms: 1.0, p99_ms: 7.0 };
+        let result =
+            LoadResult { operations: 1_000, rate_per_s, p50_ms: 1.0, p99_ms: 7.0, lookups_us: Some((90, 400)) };
         Repeat { result, usage }
     }
 

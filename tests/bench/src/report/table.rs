@@ -33,6 +33,7 @@ pub fn show(document: &Document) -> String {
              {sync_us} microseconds for a sync\n"
         ),
         rates(&both, *timing),
+        details("latency of lookups, microseconds", &["p50", "p99"], &both, |point| &point.lookups_us),
         details("CPU time per operation, microseconds", &GROUPS, &both, |point| &point.cpu_us_per_operation),
         details("bytes written to disk per operation", &GROUPS, &ours, |point| &point.written_bytes_per_operation),
         details("resident memory at the end of the row, MiB", &GROUPS, &ours, |point| &point.resident_mib),
@@ -60,6 +61,7 @@ fn rates(points: &[&Point], Timing { warm_up_s, duration_s, repeats }: Timing) -
             format!("{:.2}", point.p99_ms),
             format!("{:.0}", point.busy_percent.median),
             format!("{:.1}{}", point.others_percent, if point.is_noisy() { " NOISY" } else { "" }),
+            point.ratio_over_http().map_or(String::new(), |ratio| format!("{ratio:.2}")),
             point.ratio().map_or(String::new(), |ratio| format!("{ratio:.2}")),
             point
                 .ratio()
@@ -68,7 +70,9 @@ fn rates(points: &[&Point], Timing { warm_up_s, duration_s, repeats }: Timing) -
         ]
     });
     let title = format!("median (min-max) of {repeats} runs of {duration_s} s, after {warm_up_s} s of warm-up");
-    table(&title, &["clients", "rate/s", "p50 ms", "p99 ms", "cpu %", "other load %", "x postgresql", "goal"], rows)
+    let columns =
+        ["clients", "rate/s", "p50 ms", "p99 ms", "cpu %", "other load %", "x over http", "x postgresql", "goal"];
+    table(&title, &columns, rows)
 }
 
 /// A table of the rows and columns that have figures.
@@ -117,6 +121,7 @@ mod tests {
         for (name, rate) in [("fast", 300.0), ("slow", 290.0)] {
             document.points.push(Point {
                 postgres: Some(point("theirs", 100.0).into()),
+                postgres_over_http: Some(point("http", 50.0).into()),
                 goal: Some(3.0),
                 ..point(name, rate)
             });
@@ -125,7 +130,8 @@ mod tests {
         document.failures.push("soak: disk full".into());
         let text = show(&document).split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
-            "51.0 NOISY 3.00 3: met theirs",
+            "51.0 NOISY 6.00 3.00 3: met theirs",
+            "ROW P50 P99 fast 90.0 400.0",
             "2.90 3: MISSED",
             "ROW LEADER CLIENT fast 30.0 10.0",
             "shop-accounts peak, MiB 600.5 at most 600: MISSED",
