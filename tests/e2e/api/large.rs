@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name};
+use bazaar_harness::{Cluster, Name, wait_until};
 use bazaar_shop::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use futures::future::try_join_all;
 use serde_json::json;
@@ -28,7 +28,14 @@ fn user_ticks(pid: u32) -> Result<[u64; 2]> {
 async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.write_stocks((0..STOCKS_MAX).map(|number| (format!("S{number}"), 15.99, 1_000)))?;
-    cluster.launch_all().await?;
+    for name in cluster.names() {
+        cluster.launch(name, true)?;
+    }
+    // In steps, because a slow machine needs longer for all of them than one wait may take.
+    for stock in (0..STOCKS_MAX).step_by(5_000).map(|number| format!("S{number}")) {
+        wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
+    }
+    cluster.wait_all_ready().await?;
     let leader = cluster.leader().await?;
     for (name, url) in [
         (Name::Replica(leader), format!("{}/admin/inventory", cluster.admin_url(leader))),

@@ -188,7 +188,11 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     let frontend = Name::Frontend(1);
     cluster.kill(frontend);
     cluster.launch_wrapped(&["env", "BAZAAR_FRONTEND_TRADE_DEADLINE_MS=1000"], frontend, false)?;
-    cluster.wait_alive(frontend).await?;
+    let readyz = format!("{}/readyz", cluster.url());
+    wait_until("the frontend has noticed the loss of the quorum", || async {
+        cluster.get(&readyz).await.ok().filter(|(_, body)| body["error"]["kind"] == "no_quorum")
+    })
+    .await?;
     let health = |id| format!("{}/health", cluster.url_of(Name::Replica(id)));
     for id in [wiped, without] {
         wait_until("the replica answers", || async { cluster.get(&health(id)).await.ok() }).await?;

@@ -86,16 +86,6 @@ async fn a_leader_hands_over_before_it_stops() -> Result<()> {
 const NEVER_IMPATIENT: &str = "raft.election_min_ms = 20000\nraft.election_max_ms = 25000\n\
                                raft.leader_silence_ms = 20000\nraft.quorum_ack_age_max_ms = 20000";
 
-/// Waits until all threads of a process are suspended. They can run on for a moment after the signal was sent.
-async fn suspended(pid: u32) -> Result<()> {
-    wait_until(format!("process {pid} is suspended"), || async {
-        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
-        let is_suspended = |stat: String| stat.contains(") T ");
-        threads.all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(is_suspended)).then_some(())
-    })
-    .await
-}
-
 #[tokio::test]
 async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     // Only the follower gets the product's short timeouts, so that an election can have no other cause than its return.
@@ -106,8 +96,6 @@ async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     cluster.restart(Name::Replica(away)).await?;
     let before = term(&cluster, leader).await?;
     cluster.signal(Name::Replica(away), "STOP")?;
-    // If it still stored the next trade, it would never lag.
-    suspended(cluster.process(Name::Replica(away))?.id()).await?;
     // It stays away until its election timer has run out, which takes at most twice `raft.election_max_ms`.
     let (status, body) = cluster.trade("meanwhile", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");

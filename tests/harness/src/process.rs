@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::LazyLock,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -17,7 +18,10 @@ use tokio::signal::{
     unix::{SignalKind, signal},
 };
 
-use crate::{project, wait::POLL_INTERVAL};
+use crate::{
+    project,
+    wait::{POLL_INTERVAL, WAIT_MAX},
+};
 
 /// What tests start.
 const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
@@ -87,7 +91,7 @@ pub fn program(name: &str) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?).map(|folder| folder.join(name)).find(|file| file.is_file())
 }
 
-/// Sends a signal by its name without `SIG`, such as `TERM`.
+/// Sends a signal by its name without `SIG`, such as `TERM`. After `STOP`, waits until the process stands still.
 pub fn send_signal(process: u32, name: &str) -> Result<()> {
     let signal = match name {
         "CONT" => Signal::CONT,
@@ -100,7 +104,22 @@ pub fn send_signal(process: u32, name: &str) -> Result<()> {
         _ => bail!("unknown signal '{name}'"),
     };
     let pid = Pid::from_raw(process.try_into()?).context("invalid process id 0")?;
-    kill_process(pid, signal).with_context(|| format!("cannot send SIG{name} to process {process}"))
+    kill_process(pid, signal).with_context(|| format!("cannot send SIG{name} to process {process}"))?;
+    // Threads run on for a moment after the signal was sent, and could still answer a request or change a file.
+    let deadline = Instant::now() + WAIT_MAX;
+    while signal == Signal::STOP && has_running_thread(process) {
+        ensure!(Instant::now() < deadline, "process {process} did not stop within {WAIT_MAX:?}");
+        thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
+
+/// Whether a thread of a process is neither suspended nor dead. Always `false` without `/proc`.
+fn has_running_thread(process: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    // The state follows the name, which is in parentheses: running, sleeping, or waiting for a disk.
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['R', 'S', 'D'])))
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, then returns an error.

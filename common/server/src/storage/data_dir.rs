@@ -210,15 +210,24 @@ fn draft_of(path: &Path) -> PathBuf {
 
 /// Replaces the content of a file atomically: after a crash or an error, it has either the old or the new content.
 pub fn write_durably(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    write_with_sync(path, content, File::sync_all)
+}
+
+/// Like [`write_durably`]. Tests pass their own `sync`, to look at the files between the steps.
+fn write_with_sync(
+    path: &Path,
+    content: &[u8],
+    mut sync: impl FnMut(&File) -> std::io::Result<()>,
+) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let draft = draft_of(path);
     let mut file = File::create(&draft)?;
     // If the write or the sync fails, the content of the draft is unknown. Delete it, so that the next attempt starts
     // with a new file.
-    file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&draft)))?;
+    file.write_all(content).and_then(|()| sync(&file)).inspect_err(|_| drop(fs::remove_file(&draft)))?;
     fs::rename(&draft, path)?;
     // Sync the folder too, so that the rename survives a crash.
-    File::open(folder)?.sync_all()
+    sync(&File::open(folder)?)
 }
 
 #[cfg(test)]
@@ -229,7 +238,23 @@ mod tests {
         path::Path,
     };
 
-    use super::DataDir;
+    use super::{DataDir, draft_of, write_with_sync};
+
+    #[test]
+    fn new_content_is_synced_before_it_replaces_the_old_and_the_folder_afterwards() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        fs::write(&path, "old").unwrap();
+        let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
+        let mut syncs = Vec::new();
+        write_with_sync(&path, b"new", |synced| {
+            let kind = if synced.metadata()?.is_dir() { "folder" } else { "draft" };
+            syncs.push([kind.to_owned(), read(&draft_of(&path)), read(&path)]);
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(syncs, [["draft", "new", "old"], ["folder", "", "new"]]);
+    }
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o777

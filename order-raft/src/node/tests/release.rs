@@ -5,7 +5,7 @@ use std::pin::pin;
 use bazaar_protocol::query::{FindOrders, OrderByNumber};
 use bazaar_shop::{
     Outcome, Rejection,
-    operation::{Actor, BasketAction, BasketRequest, NewBasket},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
 };
 use futures::poll;
 
@@ -60,6 +60,7 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
     let cluster = Cluster::start(0).await;
     let missing = || trade("missing", "B", Side::Buy, 1).into();
     let not_found = Outcome::Rejected(Rejection::StockNotFound);
+    let give_back = Return { key: key("return"), number: 1, quantity: None, restock: true, actor: Actor::Admin };
     for (operation, outcome, is_replayed) in [
         (buy("first"), Some(FIRST_ORDER), false),
         (buy("first"), Some(FIRST_ORDER), true),
@@ -68,6 +69,8 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
         (trade("first", "A", Side::Buy, 2).into(), None, false),
         (hold(), Some(Outcome::Basket { id: 1 }), false),
         (cancel(), Some(Outcome::Basket { id: 1 }), false),
+        (Operation::Return(give_back), Some(Outcome::Accepted { number: 2, stock_version: 5 }), false),
+        (listing("C", 1).into(), Some(Outcome::Listed { stock_version: 1, shortfall: 0 }), false),
     ] {
         let index = cluster.state.applied_index() + 1;
         let mut response = pin!(cluster.node.submit(vec![operation]));
