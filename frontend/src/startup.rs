@@ -119,7 +119,7 @@ pub async fn run(
         queue,
         public: public_address,
         renew_every: config.leases.renew_every(),
-        // Wake the order streams early: a read that starts now waits until these trades are released, and returns them.
+        // Wake the order streams early, because a stock changes with a new event.
         on_change: Box::new(move || woken.wake()),
     };
     let app = Arc::new(App {

@@ -140,7 +140,8 @@ impl Frontends {
         self.began_at = now;
     }
 
-    /// Sends each frontend the new stock values that it has asked for, as far as they are exposed.
+    /// Sends each frontend the results of its lookups that need not wait any longer, and the new values that it wants to
+    /// prefetch.
     pub(super) fn send_new_values(&self, ledger: &mut Ledger, now: MonotonicTime) {
         for (cache, readings) in ledger.take_awaited(now) {
             readings.iter().for_each(|(_, reading)| count_refusal(reading.serving));

@@ -160,9 +160,9 @@ impl Catalog {
     /// Sends what the ledger has held back until now: confirmations to the leader, and new values to the frontends.
     fn send_due(&self, ledger: &mut Ledger, frontends: &Frontends, now: MonotonicTime) {
         if let Some(leader) = &*self.announcer.lock() {
-            for entry in ledger.take_confirmations(now) {
+            for announcement in ledger.take_confirmations(now) {
                 // A confirmation names its term, so one that was meant for an earlier leader does no harm.
-                leader.send(&CatalogToReplica::Confirmed(entry), None);
+                leader.send(&CatalogToReplica::Confirmed(announcement), None);
             }
         }
         frontends.send_new_values(ledger, now);

@@ -55,12 +55,12 @@ impl Announcements {
         }
     }
 
-    /// Confirms the announcements whose stocks no cache can return any more, and returns their entries.
+    /// Confirms the announcements whose stocks no cache can return any more, and returns them.
     pub(super) fn confirm(
         &mut self,
         is_cached: impl Fn(&Announcement) -> bool,
         now: MonotonicTime,
-    ) -> Vec<LogPosition> {
+    ) -> Vec<Announcement> {
         let mut confirmed = Vec::new();
         for open in self.open.iter_mut().filter(|open| open.confirmed_at.is_none()) {
             if is_cached(&open.announcement) {
@@ -69,7 +69,7 @@ impl Announcements {
                 break;
             }
             open.confirmed_at = Some(now);
-            confirmed.push(open.announcement.entry);
+            confirmed.push(open.announcement.clone());
         }
         confirmed
     }

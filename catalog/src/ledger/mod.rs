@@ -177,9 +177,9 @@ impl Ledger {
         }
     }
 
-    /// Returns the announced entries whose stocks no cache can return any more, for the leader. From now on, lookups of
+    /// Returns the announcements whose stocks no cache can return any more, for the leader. From now on, lookups of
     /// those stocks wait (lease rule R12).
-    pub fn take_confirmations(&mut self, now: MonotonicTime) -> Vec<LogPosition> {
+    pub fn take_confirmations(&mut self, now: MonotonicTime) -> Vec<Announcement> {
         if now < self.silent_until {
             // Frontends that this process does not know may have any stock in their caches (lease rule R6).
             return Vec::new();

@@ -193,7 +193,7 @@ async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Res
                     link.offer(&ReplicaToCatalog::Granted { asked_at, grant: leader.grant() });
                 }
                 CatalogToReplica::Renew { .. } => {}
-                CatalogToReplica::Confirmed(entry) => *leader.confirmed.lock() = Some(entry),
+                CatalogToReplica::Confirmed(announcement) => *leader.confirmed.lock() = Some(announcement.entry),
             }
         }
     });

@@ -27,7 +27,7 @@ use crate::{
     ReplicaId,
     api::{Role, ServiceAddress},
     error::{ApiError, CommitStatus, ErrorKind},
-    limits::INTERNAL_BODY_BYTES_MAX,
+    limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX},
     query::{Query, QueryResult},
     status::raft_view::LogPosition,
 };
@@ -199,7 +199,8 @@ pub struct CatalogHello {
 
 impl Protocol for CatalogHello {
     const PATH: &str = "/link/catalog";
-    const UP_BYTES_MAX: usize = 4 * 1024;
+    /// A confirmation can name a stock for each trade of a log entry, each with a byte for its length.
+    const UP_BYTES_MAX: usize = BATCH_TRADES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 4 * 1024;
     type Up = CatalogToReplica;
     type Down = ReplicaToCatalog;
 }
@@ -213,8 +214,8 @@ pub enum CatalogToReplica {
     /// The response to a batch or an inventory. The leader subtracts `waited_for_frontends` when it judges whether the
     /// catalog is slow.
     Published { reply: PublishReply, waited_for_frontends: Duration },
-    /// Confirms the announcement of this entry: no cache has its stocks any more, and their lookups wait for the entry.
-    Confirmed(LogPosition),
+    /// Confirms this announcement: no cache has its stocks any more, and their lookups wait for the entry.
+    Confirmed(Announcement),
 }
 
 /// What the leader sends over the catalog's connection. At most one batch or inventory is in flight.

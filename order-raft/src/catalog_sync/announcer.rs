@@ -10,7 +10,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bazaar_protocol::{internal::Announcement, status::raft_view::LogPosition};
+use bazaar_protocol::internal::Announcement;
 use bazaar_shop::{
     Operation, Side, Stock, StockName,
     inventory::{AccountPosition, Balances},
@@ -51,9 +51,11 @@ impl Announcer {
         has_room
     }
 
-    /// Records that the catalog has confirmed the announcement of `entry`.
-    pub fn confirmed(&mut self, entry: LogPosition) {
-        if let Some(sent) = self.sent.iter_mut().find(|sent| sent.announcement.entry == entry) {
+    /// Records that the catalog has confirmed `announcement`.
+    pub fn confirmed(&mut self, announcement: &Announcement) {
+        // The stocks must match too. An earlier announcer may have made another guess about the same entry, over an
+        // earlier link. The catalog keeps that first guess, and has not invalidated the stocks that it lacks.
+        if let Some(sent) = self.sent.iter_mut().find(|sent| sent.announcement == *announcement) {
             sent.is_confirmed = true;
         }
     }

@@ -10,7 +10,6 @@ use std::{
 use bazaar_protocol::{
     MonotonicTime,
     internal::{Announcement, CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
-    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     Clock, RequestContext, offload,
@@ -133,7 +132,7 @@ impl PublishTask {
                     Some((CatalogToReplica::Published { reply, waited_for_frontends }, _)) => {
                         publishing.replied(reply, waited_for_frontends);
                     }
-                    Some((CatalogToReplica::Confirmed(entry), _)) => publishing.confirmed(entry),
+                    Some((CatalogToReplica::Confirmed(announcement), _)) => publishing.confirmed(&announcement),
                     // The link has closed. The catalog's lease stays valid, because the catalog may still be running
                     // and serving lookups.
                     None => publishing.set_link(None),
@@ -302,9 +301,9 @@ impl Publishing {
     }
 
     /// Handles the catalog's confirmation of an announcement.
-    fn confirmed(&mut self, entry: LogPosition) {
+    fn confirmed(&mut self, announcement: &Announcement) {
         if let Some(announcer) = &mut self.announcer {
-            announcer.confirmed(entry);
+            announcer.confirmed(announcement);
             self.follow_announcements();
         }
     }

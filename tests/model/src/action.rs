@@ -33,6 +33,8 @@ pub enum Action {
     Announce { replica: usize, index: u64, stock: Option<usize> },
     /// The catalog confirms announcements. Their leaders learn it at once; a delay could only hold answers back.
     Confirm,
+    /// A leader's link to the catalog closes, and another one opens. The catalog keeps running.
+    Relink(usize),
     /// A lookup of a stock reaches the catalog, and must wait.
     Wait(usize),
     /// The catalog receives the changes of the log indexes `(previous, through]`.
@@ -148,6 +150,9 @@ fn add_announcements(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) 
         actions.extend((0..bounds.stocks).map(Action::Wait));
     }
     for (replica, known) in state.replicas.iter().enumerate() {
+        if state.spent.closed_links < bounds.closed_links {
+            actions.push(Action::Relink(replica));
+        }
         if known.own_first > FIRST_INDEX && known.last_announced < known.own_first {
             actions.push(Action::Announce { replica, index: known.own_first, stock: None });
         } else if state.spent.announcements < bounds.announcements {

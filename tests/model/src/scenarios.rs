@@ -175,6 +175,12 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
         },
         Scenario {
+            name: "repeated-announcement",
+            about: "two stocks; over a new link, the leader announces an entry again with another guess; no cache",
+            bounds: Bounds { announcements: 2, closed_links: 1, frontends: 0, stocks: 2, ticks: 0, ..base() },
+            goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
+        },
+        Scenario {
             name: "lost-announcements",
             about: "a leader is replaced before or after its announcement, and the entry may be overwritten; no cache",
             bounds: Bounds {

@@ -61,6 +61,7 @@ impl State {
             Action::Grant(replica) => self.grant(replica, bounds, record),
             Action::Announce { replica, index, stock } => self.announce(replica, index, stock),
             Action::Confirm => self.confirm(),
+            Action::Relink(replica) => self.relink(replica),
             Action::Wait(stock) => self.wait(stock),
             Action::Publish { previous, through } => self.publish(previous, through, bounds, record),
             Action::Inventory { index } => self.take_inventory(index, bounds),
@@ -227,11 +228,17 @@ impl State {
 
     fn confirm(&mut self) -> Option<()> {
         let now = self.now(Owner::Catalog);
-        for entry in self.catalog().ledger.take_confirmations(now) {
+        for announcement in self.catalog().ledger.take_confirmations(now) {
             for replica in 0..self.replicas.len() {
-                self.replica(replica).announcer.confirmed(entry);
+                self.replica(replica).announcer.confirmed(&announcement);
             }
         }
+        Some(())
+    }
+
+    fn relink(&mut self, replica: usize) -> Option<()> {
+        self.spent.closed_links += 1;
+        self.replica(replica).forget_announcements();
         Some(())
     }
 

@@ -97,6 +97,7 @@ fn describe(state: &State, action: Action) -> String {
             format!("the catalog hears from {} that index {index} will change {stock}", replica_name(replica))
         }
         Action::Confirm => "the catalog confirms announcements".into(),
+        Action::Relink(replica) => format!("{} gets a new link to the catalog", replica_name(replica)),
         Action::Wait(stock) => format!("a lookup of {} begins to wait at the catalog", stock_name(stock)),
         Action::Publish { previous, through } => {
             format!("the catalog receives the changes after index {previous} through {through}")

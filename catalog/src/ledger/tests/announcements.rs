@@ -12,6 +12,11 @@ fn announce(ledger: &mut Ledger, index: u64, text: &str) -> Vec<(CacheId, Invali
     ledger.announce(Announcement { entry: entry(index), stocks: vec![name(text)] })
 }
 
+/// The entries whose announcements the ledger confirms at `now`.
+fn confirmed(ledger: &mut Ledger, now: MonotonicTime) -> Vec<LogPosition> {
+    ledger.take_confirmations(now).iter().map(|announcement| announcement.entry).collect()
+}
+
 /// The results of the waits that have ended: whether each is current, its version, and whether it may be cached.
 fn ended_waits(ledger: &mut Ledger, now_ms: u64) -> Vec<(Serving, u64, bool)> {
     let readings = ledger.take_awaited(at(now_ms)).into_values().flatten();
@@ -26,7 +31,7 @@ fn a_silent_frontend_holds_up_neither_lookups_nor_earlier_entries() {
     assert_eq!(announce(&mut ledger, 11, "A"), []);
     assert_eq!(announce(&mut ledger, 12, "B"), [(silent, named("B"))]);
     announce(&mut ledger, 13, "A");
-    assert_eq!(ledger.take_confirmations(NOW), [entry(11)]);
+    assert_eq!(confirmed(&mut ledger, NOW), [entry(11)]);
     let reading = fetch(&mut ledger, other, "B");
     assert_eq!((reading.serving, reading.cacheable), (Serving::Yes, false));
     change(&mut ledger, 11, &["A"]);
@@ -41,9 +46,9 @@ fn nothing_is_confirmed_behind_a_change_that_waits_for_a_frontend() {
     let cache = frontend(&mut ledger, &["B"]);
     change(&mut ledger, 11, &["B"]);
     announce(&mut ledger, 12, "A");
-    assert_eq!(ledger.take_confirmations(NOW), []);
+    assert_eq!(confirmed(&mut ledger, NOW), []);
     ledger.acknowledge(cache, Vec::new());
-    assert_eq!(ledger.take_confirmations(NOW), [entry(12)]);
+    assert_eq!(confirmed(&mut ledger, NOW), [entry(12)]);
 }
 
 /// The leader may have shown the entry's log index in a list of its own.
@@ -110,5 +115,5 @@ fn a_discarded_copy_takes_the_announcements_and_the_terms_of_its_log_with_it() {
     assert_eq!(ledger.entry_to_await(None), None);
     let earlier = LogPosition { term: 1, index: 3 };
     ledger.announce(Announcement { entry: earlier, stocks: vec![name("A")] });
-    assert_eq!(ledger.take_confirmations(at(2_000 + SILENT_UNTIL_MS)), [earlier]);
+    assert_eq!(confirmed(&mut ledger, at(2_000 + SILENT_UNTIL_MS)), [earlier]);
 }

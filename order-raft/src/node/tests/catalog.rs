@@ -78,7 +78,7 @@ impl<'a> FakeCatalog<'a> {
     }
 
     async fn confirm_announcement(&mut self, announcement: &Announcement) {
-        self.link.send(&CatalogToReplica::Confirmed(announcement.entry), None);
+        self.link.send(&CatalogToReplica::Confirmed(announcement.clone()), None);
         self.settle().await;
     }
 
@@ -187,6 +187,17 @@ async fn a_confirmation_does_not_outlast_its_link() {
     let announcement = catalog.append(vec![buy(1)]).await.unwrap();
     catalog.confirm_announcement(&announcement).await;
     let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    assert_eq!(catalog.commit().await, start);
+}
+
+/// Over a new link, the leader guesses again, and may now expect other stocks. The catalog keeps the first guess.
+#[tokio::test]
+async fn a_confirmation_does_not_count_for_another_guess_about_its_entry() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let announcement = catalog.append(vec![buy(1)]).await.unwrap();
+    catalog.confirm_announcement(&Announcement { stocks: Vec::new(), ..announcement }).await;
     assert_eq!(catalog.commit().await, start);
 }
 

@@ -60,6 +60,7 @@ hold! {
     answers_never_go_back_with_an_announcement: "announcement",
     answers_never_go_back_when_a_stock_is_announced_again: "busy-stock",
     answers_never_go_back_with_wrong_announcements: "wrong-announcements",
+    answers_never_go_back_when_an_entry_is_announced_twice: "repeated-announcement",
     answers_never_go_back_when_announced_entries_are_lost: "lost-announcements",
     answers_never_go_back_when_the_catalog_forgets_an_announcement: "forgotten-announcement",
     answers_never_go_back_with_late_grants: "late-grants",
