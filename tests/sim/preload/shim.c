@@ -44,12 +44,18 @@ static int control_file(const char *name, int flags) {
     return open(path, flags | O_CLOEXEC, 0600);
 }
 
+/* Returns a copy, because some programs, such as PostgreSQL, overwrite their environment with a title for ps. */
+static const char *setting(const char *name) {
+    const char *value = getenv(name);
+    return value ? strdup(value) : NULL;
+}
+
 __attribute__((constructor)) static void begin(void) {
     real_fsync = (sync_function *)dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (sync_function *)dlsym(RTLD_NEXT, "fdatasync");
     real_clock_gettime = (clock_function *)dlsym(RTLD_NEXT, "clock_gettime");
-    data = getenv("SHIM_DATA");
-    folder = getenv("SHIM_FOLDER");
+    data = setting("SHIM_DATA");
+    folder = setting("SHIM_FOLDER");
     synced = control_file("synced", O_WRONLY | O_APPEND | O_CREAT);
     int file = control_file("clock", O_RDWR);
     if (file < 0) return;

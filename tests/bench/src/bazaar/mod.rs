@@ -53,7 +53,7 @@ impl Bazaar {
         for name in cluster.names() {
             cluster.launch_wrapped(&wrapper, name, true)?;
         }
-        cluster.wait_all_ready().await?;
+        zones::expect_slow_syncs("the replicas", cluster.wait_all_ready()).await?;
         let port = cluster.url().parse::<reqwest::Url>()?.port().context("the frontend has no port")?;
         Ok(Self { cluster, _near: zones::near_clients(port)? })
     }

@@ -5,7 +5,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, sync::OnceLock, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bazaar_harness::faults::{
     shim::Shim,
     zones::{self, NearPort},
@@ -15,8 +15,11 @@ use tempfile::TempDir;
 /// What is added to each round trip between servers, and to each sync.
 pub const DELAY_MS: u64 = 1;
 
-/// The environment variables that slow the syncs of a program down. [`enter`] sets them.
-static VARIABLES: OnceLock<[String; 3]> = OnceLock::new();
+/// All programs share one set of the shim's control files, under this name.
+const ALL: &str = "all";
+
+/// The library that slows the syncs of a program down, and the environment variables that load it. [`enter`] sets them.
+static SLOW_DISKS: OnceLock<(Shim, [String; 3])> = OnceLock::new();
 
 /// Adds the delays for all programs that start from now on. Keep the returned folder until they have ended.
 pub fn enter() -> Result<TempDir> {
@@ -25,18 +28,29 @@ pub fn enter() -> Result<TempDir> {
     // PostgreSQL runs as another user.
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
     let shim = Shim::install(folder.path())?;
-    let variables = shim.variables("all", Path::new("/"))?;
-    shim.slow_syncs("all", Some(DELAY_MS))?;
-    VARIABLES.get_or_init(|| variables);
+    let variables = shim.variables(ALL, Path::new("/"))?;
+    shim.slow_syncs(ALL, Some(DELAY_MS))?;
+    shim.share_records(ALL)?;
+    SLOW_DISKS.get_or_init(|| (shim, variables));
     Ok(folder)
 }
 
 /// The environment of each child process, as `NAME=VALUE`. It is empty without `--zones`.
 pub fn variables() -> &'static [String] {
-    VARIABLES.get().map_or(&[], |variables| variables)
+    SLOW_DISKS.get().map_or(&[], |(_, variables)| variables)
+}
+
+/// Runs `write`, which must make `system` sync. With `--zones`, fails if no sync was delayed, because the comparison would
+/// then favour that system.
+pub async fn expect_slow_syncs<T>(system: &str, write: impl Future<Output = Result<T>>) -> Result<T> {
+    let Some((shim, _)) = SLOW_DISKS.get() else { return write.await };
+    let before = shim.slow_sync_count(ALL)?;
+    let result = write.await?;
+    ensure!(shim.slow_sync_count(ALL)? > before, "cannot delay the syncs of {system}; measure without --zones");
+    Ok(result)
 }
 
 /// Lets clients reach this port without a delay, for as long as the result is kept.
 pub fn near_clients(port: u16) -> Result<Option<NearPort>> {
-    VARIABLES.get().map(|_| NearPort::new(port)).transpose()
+    SLOW_DISKS.get().map(|_| NearPort::new(port)).transpose()
 }

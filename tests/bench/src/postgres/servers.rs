@@ -120,7 +120,7 @@ impl Postgres {
             "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'",
         )
         .await?;
-        self.sql(script::schema(self.load)).await.map(drop)
+        zones::expect_slow_syncs("PostgreSQL", self.sql(script::schema(self.load))).await.map(drop)
     }
 
     async fn start_server(&mut self, server: u16) -> Result<()> {

@@ -5,6 +5,7 @@
 
 use std::{
     fs,
+    num::NonZeroU64,
     sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
@@ -53,6 +54,8 @@ pub fn separate(round_trip: Duration) -> Result<()> {
         }
     });
     spawn_urgent(move || {
+        // By default, Linux ends each sleep up to 50 µs late, which would add a tenth to the delay.
+        let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
         for (arrival, packet) in packets {
             thread::sleep(arrival.saturating_duration_since(Instant::now()));
             // TCP repeats a packet that is lost here.

@@ -12,9 +12,9 @@ mod power;
 
 use std::{
     fmt::Display,
-    fs::{self, File, OpenOptions},
+    fs::{self, File, OpenOptions, Permissions},
     io::ErrorKind,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -110,6 +110,12 @@ impl Shim {
         let mut reads = [0; 8];
         File::open(self.controls(process).join("clock"))?.read_exact_at(&mut reads, 8)?;
         Ok(i64::from_ne_bytes(reads))
+    }
+
+    /// Lets a process of another user record its syncs too.
+    pub fn share_records(&self, process: impl Display + Copy) -> Result<()> {
+        let records = File::create(self.controls(process).join("synced"))?;
+        Ok(records.set_permissions(Permissions::from_mode(0o666))?)
     }
 
     /// How many syncs of a process were delayed.
