@@ -440,7 +440,7 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     let name = StockName::new("GameStart").unwrap();
-    let fetch = FrontendToCatalog::Fetch(vec![Fetch { name, for_cache: true }]);
+    let fetch = FrontendToCatalog::Fetch([false, true].map(|for_cache| Fetch { name, for_cache }).into());
     let mut link = catalog.connect().await;
     link.send(&fetch, None);
     link.receive().await.unwrap();
@@ -451,9 +451,10 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     assert_eq!(eventually("the catalog confirms", || async { *cluster.leader.confirmed.lock() }).await, entry);
     link.send(&fetch, None);
     let Some((CatalogToFrontend::Fetched(readings), _)) = link.receive().await else { panic!("no stocks") };
-    assert_eq!(readings[0].serving, Serving::Awaits(entry));
+    assert_eq!([readings[0].serving, readings[1].serving], [Serving::Awaits(entry); 2]);
 
-    let paths = ["/stocks/GameStart", "/query?stock_name=GameStart", "/stocks", "/stocks?prefix=G"];
+    let paths =
+        ["/stocks/GameStart", "/query?stock_name=GameStart", "/stocks", "/stocks?prefix=G", "/stocks?after=BoarCo"];
     let http = bazaar_server::Caller::new();
     let get = async |path| http.http().get(format!("{}{path}", catalog.url)).send().await.unwrap();
     let trade = async {

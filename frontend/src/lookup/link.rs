@@ -359,13 +359,15 @@ mod tests {
         let (mut catalog, _lookups) = FakeCatalog::start(queue, 0).await;
         catalog.expect_fetch(&cases.map(|_| name)).await;
         let first = CatalogToFrontend::Fetched(cases.map(|(_, serving, _)| reading(1, serving)).into());
-        let later = |index| {
-            CatalogToFrontend::Awaited(vec![(Wait { entry: entry(index), name }, reading(index, Serving::Yes))])
+        let later = |index, serving| {
+            CatalogToFrontend::Awaited(vec![(Wait { entry: entry(index), name }, reading(index, serving))])
         };
-        for (index, message) in (1..).zip([first, later(2), later(3)]) {
+        // The last wait ends with a refusal, whose value must not pass for a current one.
+        for (index, message) in (1..).zip([first, later(2, Serving::Yes), later(3, Serving::Behind)]) {
             catalog.0.send(&message, None);
             for (response, _) in responses.iter_mut().filter(|(_, expected)| *expected == index) {
-                assert_eq!(timeout(WAIT_MAX, response).await.unwrap().unwrap().index, index);
+                let found = timeout(WAIT_MAX, response).await.unwrap().unwrap();
+                assert_eq!((found.index, found.serving == Serving::Behind), (index, index == 3));
             }
         }
     }

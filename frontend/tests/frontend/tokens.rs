@@ -125,19 +125,23 @@ async fn streams_end_when_their_token_is_revoked() {
 
 /// A busy stream sends no comments, so it must check the token before its orders too.
 #[tokio::test]
-async fn a_stream_sends_no_order_after_its_token_is_revoked() {
+async fn a_stream_sends_no_order_after_its_token_is_revoked_or_bound_to_another_account() {
     let options = Options { keep_alive_every: Duration::from_secs(3_600), ..Options::default() };
     let (bazaar, dir) = guarded_of(options, "").await;
     let url = format!("http://{}/orders/stream", bazaar.public);
-    let mut stream = bazaar.client.get(url).bearer_auth("page").send().await.unwrap();
-    assert_eq!(stream.status(), 200);
-    fs::write(dir.path().join("tokens.toml"), "").unwrap();
+    let open = async |token| bazaar.client.get(&url).bearer_auth(token).send().await.unwrap();
+    let streams = [open("page").await, open("shop").await];
+    let bound = format!("[[token]]\nname = 'shop'\nhash = '{}'\nscopes = ['trade']\naccount = 'bob'", hash("shop"));
+    fs::write(dir.path().join("tokens.toml"), bound).unwrap();
     let is_revoked = async || (bazaar.get_as("page", "/token").await.status == 401).then_some(());
     wait_until("the token is revoked", is_revoked).await.unwrap();
     bazaar.shared.world().add_order("BoarCo", "alice");
-    while let Some(chunk) = timeout(TIMEOUT, stream.chunk()).await.expect("the end in time").unwrap() {
-        let text = String::from_utf8_lossy(&chunk);
-        assert!(!text.contains("event: order"), "{text}");
+    for mut stream in streams {
+        assert_eq!(stream.status(), 200);
+        while let Some(chunk) = timeout(TIMEOUT, stream.chunk()).await.expect("the end in time").unwrap() {
+            let text = String::from_utf8_lossy(&chunk);
+            assert!(!text.contains("event: order"), "{text}");
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Announcements (R12, R13). The model tries them in every order of events; these tests cover what it leaves out.
 
+use bazaar_protocol::internal::FETCHES_MAX;
+
 use super::*;
 
 const NOW: MonotonicTime = MonotonicTime::from_millis(2_000);
@@ -64,18 +66,36 @@ fn a_list_waits_even_for_an_entry_without_stocks() {
 fn a_lookup_waits_only_for_what_was_confirmed_before_it() {
     let mut ledger = leased_ledger();
     let cache = frontend(&mut ledger, &[]);
-    for index in [11, 12] {
+    // These are more entries than a leader announces ahead.
+    let last = 110;
+    for index in 11..=last {
         announce(&mut ledger, index, "A");
         ledger.take_confirmations(NOW);
         assert_eq!(fetch(&mut ledger, cache, "A").serving, Serving::Awaits(entry(index)));
+        assert_eq!(ledger.entry_to_await(None), Some(entry(index)));
     }
     assert_eq!(fetch(&mut ledger, cache, "B").serving, Serving::Yes);
-    for (index, cacheable) in [(11, false), (12, true)] {
+    for index in 11..=last {
         assert_eq!(ended_waits(&mut ledger, 2_000), []);
         change(&mut ledger, index, &["A"]);
         assert!(exposes(&mut ledger, 2_000));
-        assert_eq!(ended_waits(&mut ledger, 2_000), [(Serving::Yes, index, cacheable)]);
+        assert_eq!(ended_waits(&mut ledger, 2_000), [(Serving::Yes, index, index == last)]);
     }
+}
+
+#[test]
+fn every_wait_ends_even_if_there_are_more_than_one_fetch_can_begin() {
+    let mut ledger = leased_ledger();
+    let cache = frontend(&mut ledger, &[]);
+    let names = Vec::from_iter((0..=2 * FETCHES_MAX).map(|number| name(&format!("S{number:06}"))));
+    ledger.announce(Announcement { entry: entry(11), stocks: names.clone() });
+    ledger.take_confirmations(NOW);
+    for name in &names {
+        assert_eq!(fetch(&mut ledger, cache, name.as_str()).serving, Serving::Awaits(entry(11)));
+    }
+    change(&mut ledger, 11, &[]);
+    assert!(exposes(&mut ledger, 2_000));
+    assert_eq!(Vec::from_iter(ledger.take_awaited(NOW)[&cache].iter().map(|(wait, _)| wait.name)), names);
 }
 
 #[test]

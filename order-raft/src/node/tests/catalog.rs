@@ -9,6 +9,7 @@ use bazaar_server::{
     link::{Dialer, Link},
     security::tls::{self, Connector},
 };
+use bazaar_shop::limits::BASKET_LINES_MAX;
 
 use super::*;
 use crate::catalog_sync::announcer::ANNOUNCEMENTS_MAX;
@@ -168,14 +169,19 @@ async fn an_entry_is_released_without_its_publication_once_it_and_all_before_it_
 
 #[tokio::test]
 async fn an_entry_that_changes_more_than_was_announced_waits_for_its_publication() {
-    let cluster = Cluster::start(1).await;
-    let start = cluster.state.applied_index();
-    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
-    let announcement = catalog.append(vec![buy(1), listing("B", 1).into()]).await.unwrap();
-    catalog.confirm_announcement(&announcement).await;
-    assert_eq!(catalog.commit().await, start);
-    catalog.confirm(start + 1);
-    in_time(cluster.node.gate.pass(start + 1)).await.unwrap();
+    for announced in [0, 1, BASKET_LINES_MAX] {
+        let cluster = Cluster::start(1).await;
+        let names = Vec::from_iter((0..announced).map(|number| format!("S{number}")));
+        let start = cluster.write(names.iter().map(|name| listing(name, 1).into()).collect()).await.log_index;
+        let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+        let buys = names.iter().map(|name| trade(name, name, Side::Buy, 1).into());
+        let announcement = catalog.append(buys.chain([listing("Z", 1).into()]).collect()).await.unwrap();
+        assert_eq!(announcement.stocks.len(), announced);
+        catalog.confirm_announcement(&announcement).await;
+        assert_eq!(catalog.commit().await, start, "with {announced} announced stocks");
+        catalog.confirm(start + 1);
+        in_time(cluster.node.gate.pass(start + 1)).await.unwrap();
+    }
 }
 
 /// The catalog may have restarted in between, and would then show the old quantity.

@@ -307,3 +307,23 @@ async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
     assert!(granted <= clock.at(promised).since(now), "{granted:?} is more than was promised");
     assert!(acknowledged(loyal, term + 1).is_none(), "a promise counts in a later term");
 }
+
+/// Only such a majority is sure to include a replica that has backed the last lease of an earlier leader (rule R4).
+#[tokio::test]
+async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_new_leader() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let term = node.status().term;
+    // The leader itself has promised nothing. No other task runs from here on, and no other voter has answered.
+    let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
+    *node.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
+    let in_own_term = cluster.state.last_applied();
+    for (changed, voters, is_over) in
+        [(None, &[1, 2, LEADER][..], false), (in_own_term, &[LEADER], false), (None, &[LEADER], true)]
+    {
+        let ids = voters.iter().copied().map(RaftId::initial).collect();
+        let members = StoredMembership::new(changed, openraft::Membership::new_with_defaults(vec![ids], []));
+        lease_times::shorten_wait(node, &members, term);
+        assert_eq!(node.gate.has_outlasted_predecessors(term), is_over, "{voters:?} since {changed:?}");
+    }
+}

@@ -378,6 +378,17 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
+    #[test]
+    fn a_backup_is_synced_before_it_gets_its_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut draft = DraftFile::begin(&folder.path().join("backup")).unwrap();
+        // This file takes every write, but cannot be synced.
+        draft.output = File::options().write(true).open("/dev/null").unwrap();
+        let error = draft.fill(&archive()[..]).unwrap_err().to_string();
+        assert!(error.starts_with("cannot sync"), "{error}");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
     fn health(id: ReplicaId, role: Role, ready: bool, applied: u64) -> Health {
         Health {
             leader: Some(3),
