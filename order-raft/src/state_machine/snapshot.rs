@@ -6,7 +6,8 @@
 //! durably replaced. The next start deletes all other generations. A backup is read from a temporary checkpoint.
 
 use std::{
-    fs,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -176,17 +177,33 @@ impl Generations {
         self.create(db, true).map(drop)
     }
 
+    /// Like [`Self::try_create`], but begins again if somebody deletes the folder `snapshots` meanwhile. That does not
+    /// harm the state, so it must neither stop the replica nor pass for damage.
+    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
+        let _guard = self.creating.lock();
+        // RocksDB creates a missing folder again when it opens a checkpoint, so only the inode shows a deletion. The
+        // open folder keeps its number from being reused.
+        let folder = fs::File::open(&self.snapshots);
+        let is_same_folder = || match (&folder, self.snapshots.metadata()) {
+            (Ok(folder), Ok(now)) => folder.metadata().is_ok_and(|before| before.ino() == now.ino()),
+            _ => false,
+        };
+        match self.try_create(db, is_newest_damaged) {
+            Err(_) if !is_same_folder() => self.try_create(db, is_newest_damaged),
+            result => result,
+        }
+    }
+
     /// Creates a checkpoint in a draft folder, gives it its final name, and deletes old ones. Returns its position and
     /// its path. With `is_newest_damaged`, the new checkpoint is verified first, and replaces the newest one even if
     /// both end at the same entry.
-    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
-        let _guard = self.creating.lock();
+    fn try_create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
         if draft.exists() {
             remove(&draft)?;
         }
-        // Somebody may have deleted the folder `snapshots`. That does not harm the state, so create it again.
+        // Somebody may have deleted the folder `snapshots`.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
         if is_newest_damaged {
@@ -357,9 +374,12 @@ fn remove(folder: &Path) -> Result<()> {
     fs::remove_dir_all(folder).with_context(|| format!("cannot delete {}", folder.display()))
 }
 
-/// The paths of the directories directly inside `parent`, in no particular order.
+/// The paths of the directories directly inside `parent`, in no particular order. A missing `parent` has none.
 fn folders(parent: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(parent).with_context(|| format!("cannot read {}", parent.display()))?;
+    let entries = match fs::read_dir(parent) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| format!("cannot read {}", parent.display()))?,
+    };
     let mut all = Vec::new();
     for entry in entries {
         let entry = entry?;
@@ -368,4 +388,46 @@ fn folders(parent: &Path) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        thread,
+        time::{Duration, Instant},
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_start_goes_on_if_the_checkpoints_are_deleted_during_it() {
+        let root = tempfile::tempdir().unwrap();
+        let generations = Generations::open(root.path()).unwrap();
+        remove(&generations.snapshots).unwrap();
+        generations.find_newest_checkpoint().unwrap();
+        assert_eq!(generations.newest_checkpoint(), None);
+    }
+
+    #[test]
+    fn a_checkpoint_is_made_although_its_folder_is_deleted_halfway() {
+        let root = tempfile::tempdir().unwrap();
+        let generations = Generations::open(root.path()).unwrap();
+        let db = StateDb::open(&generations.current().unwrap(), Faults::new(None)).unwrap();
+        generations.make_checkpoint(&db).unwrap();
+        let (_, path) = thread::scope(|scope| {
+            // The next checkpoint has the same name, so it needs this lock while it is still a draft.
+            let newest = generations.newest.lock();
+            let making = scope.spawn(|| generations.make_checkpoint(&db));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while !generations.snapshots.join("draft").exists() {
+                assert!(Instant::now() < deadline, "no draft has appeared");
+                thread::yield_now();
+            }
+            // Unlike a deletion, this takes one step.
+            fs::rename(&generations.snapshots, root.path().join("deleted")).unwrap();
+            drop(newest);
+            making.join().unwrap().unwrap()
+        });
+        StateDb::verify(&path).unwrap();
+    }
 }
