@@ -428,6 +428,6 @@ mod tests {
             drop(newest);
             making.join().unwrap().unwrap()
         });
-        StateDb::verify(&path).unwrap();
+        checked_position(&path).unwrap();
     }
 }
