@@ -8,11 +8,13 @@ RUN apt-get update \
 ENV XDG_CACHE_HOME=/cache
 WORKDIR /src
 COPY . .
+# compose.yaml sets this to --quick.
+ARG PACKAGE_FLAGS=
 # The caches speed up later builds. They are not part of the image, so the packages are copied out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \
     --mount=type=cache,target=/src/target \
-    scripts/build/package && cp -r target/package /packages
+    scripts/build/package $PACKAGE_FLAGS && cp -r target/package /packages
 
 # For users without Docker: docker build --target packages --output packages .
 FROM scratch AS packages
@@ -22,11 +24,11 @@ FROM debian:bookworm-slim
 # Volumes belong to this user id. Without these lines the package would choose any free one.
 RUN groupadd --gid 10001 bazaar \
     && useradd --uid 10001 --gid bazaar --no-create-home --home-dir /var/lib/bazaar --shell /usr/sbin/nologin bazaar
-# The base image would leave out the licences of the libraries.
+# The base image would leave out the licences of the libraries. curl is for the admin ports, which are not published.
 RUN --mount=from=packages,target=/packages \
     apt-get update \
     && apt-get install --yes --no-install-recommends \
-        --option 'Dpkg::Options::=--path-include=/usr/share/doc/bazaar/*' /packages/*.deb \
+        --option 'Dpkg::Options::=--path-include=/usr/share/doc/bazaar/*' /packages/*.deb curl \
     && rm -rf /var/lib/apt/lists/*
 # For compose.yaml. A new volume gets the owner of the folder on which it is mounted.
 RUN install --directory --owner=bazaar --group=bazaar /data/order-1 /data/order-2 /data/order-3 /data/catalog

@@ -76,7 +76,7 @@ services:
 
   catalog:
     <<: *process
-    build: .
+    build: { context: ., args: { PACKAGE_FLAGS: --quick } }
     command: [bazaar-catalog]
     environment: { <<: *environment, BAZAAR_CATALOG_SERVICE: "0.0.0.0:8087" }
     volumes: ["catalog:/var/lib/bazaar"]

@@ -1,9 +1,9 @@
 //! Checks of `compose.yaml`. Those of the other deployment files need no YAML parser, and are in `tests/smoke`.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::project;
+use bazaar_harness::{command::run, project};
 use bazaar_protocol::config::ClusterConfig;
 
 use super::compose::Compose;
@@ -78,5 +78,18 @@ fn the_image_contains_all_programs_of_compose() -> Result<()> {
     for program in programs.into_iter().filter(|program| program.starts_with("bazaar")) {
         ensure!(packed.split(' ').any(|word| word == program), "the image has no {program}");
     }
+    Ok(())
+}
+
+/// The Dockerfile runs the scripts of the clone, and Git for Windows changes line ends by default.
+#[test]
+fn a_clone_with_the_settings_of_windows_has_scripts_that_start() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let commands = r#"git init --quiet . && cp -r "$1/.gitattributes" "$1/scripts" . && git add . &&
+        git -c core.autocrlf=true checkout-index --all --prefix=clone/ && clone/scripts/build/package --help"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", commands, "sh"]).arg(project()).current_dir(&folder);
+    let done = run(shell)?;
+    ensure!(done.status.success() && done.out.starts_with("usage:"), "{done:?}");
     Ok(())
 }

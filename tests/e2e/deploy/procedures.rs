@@ -46,12 +46,14 @@ impl Project {
 
     async fn docker(&mut self, arguments: &[&str], streams: &str) -> Result<()> {
         match arguments {
-            ["compose", "up", "--detach"] => self.up().await?,
+            ["compose", "up", .., "--detach"] => self.up().await?,
             ["compose", "run", "--rm", "-T", name, command @ ..] | ["compose", "run", "--rm", name, command @ ..] => {
                 self.run(name, command, streams).await?;
             }
             ["compose", "exec", "frontend", "bazaar", rest @ ..] => drop(self.bazaar(rest).await?),
-            ["compose", "stop", names @ ..] => {
+            ["compose", "exec", name, command @ ..] => self.run(name, command, streams).await?,
+            ["compose", "start", name] => self.start(name).await?,
+            ["compose", "stop" | "kill", names @ ..] => {
                 for name in names {
                     self.kill(name).await?;
                 }
@@ -102,5 +104,20 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("backup.md", "down --volumes").await?;
     project.wait_all_healthy().await?;
     ensure!(project.bought("next").await? == 1);
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn a_user_of_compose_can_start_trade_kill_the_leader_and_inspect_raft() -> Result<()> {
+    let mut project = Project::new()?;
+    // Unlike Docker's, these containers accept no command while they start.
+    project.up().await?;
+    project.wait_all_healthy().await?;
+    for words in ["compose up --build", "compose kill order-3", "/admin/raft"] {
+        project.follow_guide("deploy.md", words).await?;
+    }
+    let shown = project.engine.output("frontend");
+    ensure!(shown.contains(r#""role":"#) && shown.contains(r#""events":["#), "{shown}");
     Ok(())
 }
