@@ -16,6 +16,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Map, Value, json};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The height of a small laptop's screen.
+const WINDOW_HEIGHT: u64 = 768;
 const SCREENSHOT_HEIGHT_MAX: u64 = 4_000;
 
 /// A browser with one page. Dropping it closes the browser.
@@ -92,7 +94,7 @@ impl Browser {
 
     /// Sets the width of the window and the colour scheme of the page (`light` or `dark`).
     pub(crate) async fn set_appearance(&self, width: u64, scheme: &str) -> Result<()> {
-        let window = json!({ "width": width, "height": 1000, "deviceScaleFactor": 1, "mobile": false });
+        let window = json!({ "width": width, "height": WINDOW_HEIGHT, "deviceScaleFactor": 1, "mobile": false });
         self.devtools("Emulation.setDeviceMetricsOverride", window).await?;
         let features = json!([
             { "name": "prefers-color-scheme", "value": scheme },
@@ -106,6 +108,19 @@ impl Browser {
         let height =
             self.eval("document.documentElement.scrollHeight").await?.as_u64().context("the page has no height")?;
         let clip = json!({ "x": 0, "y": 0, "width": width, "height": height.min(SCREENSHOT_HEIGHT_MAX), "scale": 1 });
+        self.capture(clip, file).await
+    }
+
+    /// Saves a PNG of the rectangle from the top left of the element `first` to the bottom right of `last`.
+    pub(crate) async fn screenshot_of(&self, first: &str, last: &str, file: &Path) -> Result<()> {
+        let corners =
+            format!("[{first:?}, {last:?}].map((css) => document.querySelector(css).getBoundingClientRect())");
+        let clip =
+            "{ x: a.left - 4, y: a.top - 4, width: b.right - a.left + 8, height: b.bottom - a.top + 8, scale: 1 }";
+        self.capture(self.eval(&format!("(([a, b]) => ({clip}))({corners})")).await?, file).await
+    }
+
+    async fn capture(&self, clip: Value, file: &Path) -> Result<()> {
         let wanted = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
         let picture = self.devtools("Page.captureScreenshot", wanted).await?;
         let picture = picture["data"].as_str().context("the browser returned no picture")?;

@@ -21,6 +21,7 @@ fn the_commands_of_the_readme_work() -> Result<()> {
         "the cluster is ready, replica 3 leads",
         "an entry without a majority is overwritten",
         "killed replica-",
+        "was elected, and leads term",
         "mismatches: 0",
         "\"membership\":",
         "\"key\":\"my-first-trade\"",

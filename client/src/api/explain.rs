@@ -36,7 +36,7 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
             format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
         }
         Failure::Api(error) => match next_step(error) {
-            Some(step) => format!("{error}; {step}"),
+            Some(step) => format!("{}; {step}", error.reason()),
             None => advised(failure),
         },
         Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
@@ -79,6 +79,8 @@ mod tests {
             let has_older_value = ApiError { stale_available: true, ..error };
             assert!(!shown(has_older_value).contains(message));
         }
+        let advised = ApiError::new(ErrorKind::NoQuorum, "need 2; try again");
+        assert_eq!(shown(advised), format!("need 2; see {}", advice::quoted("status")));
         assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
     }
 

@@ -1,17 +1,52 @@
 //! Extends clap: every flag gets an environment variable, and usage errors can be printed as JSON.
 
 use bazaar_server::process::output;
-use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
+use clap::{
+    Arg, ArgAction, Command, Error, FromArgMatches,
+    builder::FalseyValueParser,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
 
 use crate::output::{
     exit::Exit,
     terminal::{print_json_error, print_note},
 };
 
+/// Words that other tools have for our subcommands, such as `docker compose up`.
+const SYNONYMS: [(&str, &str); 5] =
+    [("up", "start"), ("down", "stop"), ("ps", "status"), ("unpause", "resume"), ("partition", "isolate")];
+
 /// Parses the command line. Exits if it is invalid or asks for help.
-pub(crate) fn parse<A: FromArgMatches>(tree: Command) -> A {
-    let matches = tree.try_get_matches().unwrap_or_else(|error| exit_with(&error));
+pub(crate) fn parse<A: FromArgMatches>(mut tree: Command) -> A {
+    let matches = tree
+        .try_get_matches_from_mut(std::env::args_os())
+        .unwrap_or_else(|error| exit_with(&with_better_tip(error, &tree)));
     A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error))
+}
+
+/// If the unknown subcommand in `error` exists elsewhere in the `tree`, or under another name, names that command. clap
+/// only suggests a similar spelling at the same level, such as `status` for `start`.
+fn with_better_tip(mut error: Error, tree: &Command) -> Error {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    let name = SYNONYMS.iter().find(|(other, _)| other == word).map_or(word.as_str(), |(_, ours)| ours);
+    let commands = paths_to(name, tree);
+    if !commands.is_empty() {
+        let tip = format!("the command is '{}'", commands.join("' or '"));
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
+/// The command lines that lead from `command` to a subcommand with this name, such as `bazaar cluster kill`.
+fn paths_to(name: &str, command: &Command) -> Vec<String> {
+    let mut paths = Vec::new();
+    // clap's own subcommand `help` has a copy of the whole tree.
+    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
+        let below = if subcommand.get_name() == name { vec![name.to_owned()] } else { paths_to(name, subcommand) };
+        paths.extend(below.iter().map(|path| format!("{} {path}", command.get_name())));
+    }
+    paths
 }
 
 /// Prints the help or the usage error that clap has produced, and exits. An error is printed as JSON if the user asked
@@ -71,6 +106,23 @@ fn variable(path: &[String], arg: &Arg) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_subcommand_in_the_wrong_place_or_under_another_name_is_found() {
+        for (line, expected) in [
+            ("bazaar kill leader", "the command is 'bazaar cluster kill'"),
+            ("bazaar start", "the command is 'bazaar cluster start'"),
+            ("bazaar cluster up", "the command is 'bazaar cluster start'"),
+            ("bazaar cluster tour", "the command is 'bazaar tour'"),
+            ("bazaar add", "the command is 'bazaar stocks add' or 'bazaar members add'"),
+            ("bazaar statsu", "'status'"),
+        ] {
+            let mut tree = crate::cli::tree();
+            let error = tree.try_get_matches_from_mut(line.split(' ')).unwrap_err();
+            let text = super::with_better_tip(error, &tree).to_string();
+            assert!(text.contains(expected) && text.matches("tip:").count() == 1, "{line}: {text}");
+        }
+    }
+
     #[test]
     fn an_invalid_command_line_selects_the_format_of_its_error() {
         let wants_json = |line: &str, variable| {

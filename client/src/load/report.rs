@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::RangeBounds,
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -158,11 +158,12 @@ impl LoadReport {
     }
 
     /// Finds the longest pause between two consecutive acknowledged trades, and returns when it began and ended. Only
-    /// pauses that end within `period` count. Returns `None` if there is no such pause.
-    pub fn longest_pause(&self, period: impl RangeBounds<UnixMs>) -> Option<(UnixMs, UnixMs)> {
+    /// pauses that overlap `period` count. Returns `None` if there is no such pause.
+    pub fn longest_pause(&self, period: RangeInclusive<UnixMs>) -> Option<(UnixMs, UnixMs)> {
         let length = |(begin, end): &(UnixMs, UnixMs)| end - begin;
         let pauses = self.accepted_at.windows(2).map(|pair| (pair[0], pair[1]));
-        pauses.filter(|(_, end)| period.contains(end)).max_by(|one, other| length(one).total_cmp(&length(other)))
+        let overlapping = pauses.filter(|(begin, end)| begin < period.end() && end > period.start());
+        overlapping.max_by(|one, other| length(one).total_cmp(&length(other)))
     }
 
     /// An error message that counts the problems of each kind, or `None` if the load found no problem.
@@ -271,9 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_pause_may_begin_before_the_period() {
+    fn only_a_pause_that_overlaps_the_period_counts() {
         let report = report(|report| report.accepted_at = vec![1.0, 200.0, 206.0, 290.0, 291.0, 900.0]);
-        assert_eq!(report.longest_pause(210.0..300.0), Some((206.0, 290.0)));
-        assert_eq!(report.longest_pause(..2.0), None);
+        assert_eq!(report.longest_pause(203.0..=210.0), Some((206.0, 290.0)));
+        assert_eq!(report.longest_pause(250.0..=291.0), Some((206.0, 290.0)));
+        assert_eq!(report.longest_pause(0.0..=1.0), None);
     }
 }

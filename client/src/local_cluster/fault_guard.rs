@@ -7,7 +7,7 @@ use bazaar_protocol::ReplicaId;
 use parking_lot::Mutex;
 
 use crate::{
-    local_cluster::{LocalCluster, Name, Verb, command_line},
+    local_cluster::{LocalCluster, Name, Outcome, Verb, command_line},
     output::terminal::{interruptible, print_note},
 };
 
@@ -35,8 +35,8 @@ impl FaultGuard {
         &self.cluster
     }
 
-    /// Kills, stops, pauses or isolates a replica, and remembers how to undo that. Returns a message for the user.
-    pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<String> {
+    /// Kills, stops, pauses or isolates a replica, and remembers how to undo that.
+    pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<Outcome> {
         let remedy = match fault {
             Verb::Pause => Verb::Resume,
             Verb::Isolate => Verb::Heal,
@@ -52,9 +52,9 @@ impl FaultGuard {
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
         let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };
-        let output = self.cluster.act(remedy, Name::Replica(replica)).await.context(NotRestored(replica))?;
+        let outcome = self.cluster.act(remedy, Name::Replica(replica)).await.context(NotRestored(replica))?;
         self.faults.lock().remove(&replica);
-        Ok(output)
+        Ok(outcome.message)
     }
 
     /// Runs `work` until it ends, or until Ctrl-C, SIGTERM or SIGHUP. Then restores all replicas.

@@ -11,24 +11,29 @@ use bazaar_protocol::ReplicaId;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
-use super::{LocalCluster, Name, PAUSE, Running};
-use crate::output::{
-    advice,
-    exit::{CliError, Exit, Failure},
+use super::{LocalCluster, Name, Outcome, PAUSE, Running};
+use crate::{
+    api::election,
+    output::{
+        advice,
+        exit::{CliError, Exit, Failure},
+    },
 };
 
 /// How long a replica may take to report that it has handled the signal.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl LocalCluster {
-    /// Cuts a replica off from the others. Returns a message for the user.
-    pub(super) async fn isolate(&self, process: &Running) -> Result<String> {
+    /// Cuts a replica off from the others.
+    pub(super) async fn isolate(&self, process: &Running) -> Result<Outcome> {
         let name = process.label.name;
         ensure!(!process.is_paused()?, self.paused(name));
         // Signal the replica only after it has answered, which shows that it has installed its signal handler. Before
         // that, the signal would kill the process.
-        match self.is_isolated(process).await {
-            Some(true) => return Ok(format!("{name} is already isolated; nothing changed")),
+        let was_isolated = self.is_isolated(process).await;
+        let at = election::now();
+        match was_isolated {
+            Some(true) => return Ok(Outcome { message: format!("{name} is already isolated; nothing changed"), at }),
             Some(false) => process.isolate()?,
             None => {
                 bail!(CliError::new(
@@ -39,7 +44,7 @@ impl LocalCluster {
         }
         // Wait until the replica reports that it is isolated.
         self.wait_for_isolation(process, true).await?;
-        Ok(format!("isolated {name} from the other replicas"))
+        Ok(Outcome { message: format!("isolated {name} from the other replicas"), at })
     }
 
     /// Ends the isolation of all replicas. Returns a message for the user.

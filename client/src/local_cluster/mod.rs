@@ -51,6 +51,7 @@ use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,
+    status::failover::UnixMs,
 };
 use clap::Args;
 use futures::future::{join_all, select_ok, try_join_all};
@@ -68,6 +69,7 @@ use crate::{
     api::{
         access::{AccessArgs, tls_of},
         admin::{Replica, configured, ready},
+        election::{self, Aftermath},
         frontend::untrusted,
     },
     context::{Context, reachable},
@@ -140,6 +142,15 @@ impl LocalArgs {
         }
         Ok(cluster)
     }
+}
+
+/// What [`LocalCluster::act`] has done.
+#[derive(Debug)]
+pub struct Outcome {
+    /// For the user.
+    pub message: String,
+    /// When the process got its signal.
+    pub at: UnixMs,
 }
 
 /// A cluster on this machine, identified by its data directory. Its processes may or may not be running.
@@ -306,6 +317,14 @@ impl LocalCluster {
         ))
     }
 
+    /// Waits until the replicas have dealt with the loss of `victim` at the time `since`, and returns what they did.
+    pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<Aftermath> {
+        let mut running = self.folder.all_running()?;
+        running.retain(|name, process| *name != victim && process.is_paused().is_ok_and(|is_paused| !is_paused));
+        let survivors: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
+        Ok(election::aftermath(&survivors, self.context.cluster()?.replicas.len(), since).await)
+    }
+
     /// Returns an HTTP client for a process, or `None` if it is not a replica. The client uses the addresses with which
     /// the process was started, because the configuration file may have been edited since.
     fn client_of(&self, process: &Running) -> Option<Replica> {
@@ -315,19 +334,20 @@ impl LocalCluster {
     }
 
     /// Kills, pauses, resumes, stops, restarts or isolates the process `name`, or heals all replicas. Waits until that
-    /// has taken effect, and returns a message for the user.
-    pub async fn act(&self, verb: Verb, name: Name) -> Result<String> {
+    /// has taken effect.
+    pub async fn act(&self, verb: Verb, name: Name) -> Result<Outcome> {
         // A signal needs no lock, so that it also works while another command waits for the cluster to start.
         let _lock = if verb == Verb::Stop { Some(self.folder.lock().await?) } else { None };
         let process = self.folder.running(name)?;
         if process.is_none() {
             must_be_configured(name, &self.context.cluster()?, self.folder.frontends())?;
         }
-        match (verb, process) {
+        let at = election::now();
+        let message = match (verb, process) {
             (Verb::Isolate, _) if !matches!(name, Name::Replica(_)) => {
                 bail!(CliError::new(Exit::Usage, "only a replica can be isolated; name its number, or leader"))
             }
-            (Verb::Isolate, Some(process)) => self.connected()?.isolate(&process).await,
+            (Verb::Isolate, Some(process)) => return self.connected()?.isolate(&process).await,
             (Verb::Heal, _) => self.connected()?.heal().await,
             (Verb::Restart, _) => {
                 self.connected()?.restart(name).await?;
@@ -367,7 +387,8 @@ impl LocalCluster {
                     format!("{name} is not paused; nothing changed")
                 })
             }
-        }
+        };
+        Ok(Outcome { message: message?, at })
     }
 
     /// Stops a process if it runs, starts it, and waits until it is ready. The checks come first, so that a mistake in

@@ -275,6 +275,12 @@ impl ApiError {
         }
     }
 
+    /// The message without its advice to try again, for a caller that gives advice of its own.
+    pub fn reason(&self) -> &str {
+        let advice = ["; try again", "; retry "].iter().filter_map(|words| self.message.find(words)).min();
+        &self.message[..advice.unwrap_or(self.message.len())]
+    }
+
     /// Creates an `invalid_request` error (HTTP 400).
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidRequest, message)

@@ -11,7 +11,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends,
-        health::{FrontendReport, ReplicaReport, assess},
+        health::{Absence, FrontendReport, ReplicaReport, assess},
         raft_view::RaftView,
     },
 };
@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
+    control::{Control, ProcessState},
     history::{self, ObservedOutage, Orders},
     model::{ReplicaState, View, newest_leader, votes},
     traffic::{Counters, Meter},
@@ -104,9 +105,15 @@ impl Collector {
     }
 
     /// Asks all processes for their state, and returns the view for one update. A process that does not answer is shown
-    /// as such, so this never fails.
-    pub(crate) async fn collect(&mut self) -> View {
-        let healths = join_all(self.addresses.iter().map(|(id, address)| self.health(*id, address)));
+    /// as such, so this never fails. In a local cluster, `control` knows which of them are paused.
+    pub(crate) async fn collect(&mut self, control: Option<&Control>) -> View {
+        let is_paused = |process: &str| control.is_some_and(|control| control.state(process) == ProcessState::Paused);
+        let healths = join_all(self.addresses.iter().map(async |(id, address)| {
+            if is_paused(&format!("replica-{id}")) {
+                return (*id, Err(Absence::Paused), Duration::ZERO);
+            }
+            self.health(*id, address).await
+        }));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, frontend, at_catalog) =
             join4(healths, self.catalog(), self.frontend(), at_catalog).await;
@@ -124,7 +131,7 @@ impl Collector {
         self.remember(&replicas);
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
-        let failovers = history::failovers(&events, &self.outages(), orders(&replicas, digest_number));
+        let failovers = history::failovers(&replicas, &self.outages(), orders(&replicas, digest_number));
         let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
         // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =
@@ -135,6 +142,13 @@ impl Collector {
         if frontend.is_some() || !frontends.iter().any(|known| known.takes_trades) {
             frontends.push(FrontendReport::new("of this dashboard", frontend.clone()));
         }
+        let catalog_absence = match (&catalog, &at_catalog) {
+            _ if is_paused("catalog") => Some(Absence::Paused),
+            (Some(_), Err(error)) => Some(absence(error)),
+            _ => None,
+        };
+        // The error of a request can contain the catalog's address.
+        let catalog = catalog_absence.as_ref().map(|absence| absence.state().to_owned()).or(catalog);
         let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &frontends);
         View {
             at_unix_ms,
@@ -143,7 +157,7 @@ impl Collector {
             route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
-            catalog_answers: catalog.is_none() || at_catalog.is_ok(),
+            catalog_absence,
             catalog_problem: catalog,
             frontend_problem: frontend,
             digest_number,
@@ -154,11 +168,15 @@ impl Collector {
 
     /// Asks one replica for its health. Returns its id, its answer or the reason why there is none, and the response
     /// time.
-    async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, String>, Duration) {
+    async fn health(
+        &self,
+        id: ReplicaId,
+        address: &ReplicaAddresses,
+    ) -> (ReplicaId, Result<Health, Absence>, Duration) {
         let started = Instant::now();
         let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
-            Ok(health) if health.id != id => Err("this is the address of another replica".to_owned()),
-            result => result.map_err(|error| error.to_string()),
+            Ok(health) if health.id != id => Err(Absence::Down("this is the address of another replica".to_owned())),
+            result => result.map_err(|error| absence(&error)),
         };
         (id, health, started.elapsed())
     }
@@ -184,11 +202,17 @@ impl Collector {
     /// replica keeps its last known Raft state.
     async fn fetch_details(
         &self,
-        (id, health, round_trip): (ReplicaId, Result<Health, String>, Duration),
+        (id, health, round_trip): (ReplicaId, Result<Health, Absence>, Duration),
         number: u64,
     ) -> ReplicaState {
-        let mut replica =
-            ReplicaState { id, health, round_trip, raft: self.last_known.get(&id).cloned(), digest: None };
+        let mut replica = ReplicaState {
+            id,
+            health,
+            round_trip,
+            raft: self.last_known.get(&id).cloned(),
+            is_current: false,
+            digest: None,
+        };
         if !replica.is_reachable() {
             return replica;
         }
@@ -202,6 +226,7 @@ impl Collector {
             // Keep only the newest events.
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
+            replica.is_current = true;
         }
         replica.digest = digest.ok().filter(|digest| digest.number == number).map(|digest| digest.digest);
         replica
@@ -245,14 +270,23 @@ impl Collector {
     }
 }
 
+/// What a failed request shows about a process.
+fn absence(error: &CallError) -> Absence {
+    match error {
+        CallError::Timeout => Absence::Silent(error.to_string()),
+        _ => Absence::Down(error.to_string()),
+    }
+}
+
 /// Copies an outage, and converts its times with `wall` from the monotonic clock to milliseconds since 1970.
 fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOutage {
     ObservedOutage {
         lost: outage.lost,
+        successor: outage.successor,
         last_contact: wall(outage.last_contact),
         noticed: wall(outage.noticed),
         found: outage.found.map(&wall),
-        first_answer: outage.first_answer.map(&wall),
+        has_waited: outage.waited_from.is_some(),
         gap: outage.gap().map(|(begin, end)| (wall(begin), wall(end))),
         resent: outage.counts.resent,
         replayed: outage.counts.replayed,

@@ -110,6 +110,25 @@ impl Verb {
     }
 }
 
+/// The state of a process of the local cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProcessState {
+    Running,
+    Paused,
+    Gone,
+}
+
+impl ProcessState {
+    /// The commands that make sense in this state.
+    pub(crate) fn verbs(self) -> &'static [Verb] {
+        match self {
+            Self::Running => &[Verb::Kill, Verb::Pause, Verb::Restart],
+            Self::Paused => &[Verb::Kill, Verb::Resume, Verb::Restart],
+            Self::Gone => &[Verb::Restart],
+        }
+    }
+}
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ControlBody {
@@ -177,9 +196,9 @@ impl Control {
         Self { playground, running: Arc::default() }
     }
 
-    /// Returns the commands that make sense now for a process such as `replica-2` or `catalog`. It asks the operating
-    /// system for the state of the process, because over the network a paused process looks like a slow one.
-    pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
+    /// Returns the state of a process such as `replica-2` or `catalog`. It asks the operating system, because over the
+    /// network a paused process looks like a slow one.
+    pub(crate) fn state(&self, process: &str) -> ProcessState {
         // Read the process id from its file, and look up that process. `None` means that there is no such process.
         let status = || {
             let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")))
@@ -194,9 +213,9 @@ impl Control {
             Some(system.process(pid)?.status())
         };
         match status() {
-            None | Some(ProcessStatus::Zombie | ProcessStatus::Dead) => &[Verb::Restart],
-            Some(ProcessStatus::Stop) => &[Verb::Kill, Verb::Resume, Verb::Restart],
-            Some(_) => &[Verb::Kill, Verb::Pause, Verb::Restart],
+            None | Some(ProcessStatus::Zombie | ProcessStatus::Dead) => ProcessState::Gone,
+            Some(ProcessStatus::Stop) => ProcessState::Paused,
+            Some(_) => ProcessState::Running,
         }
     }
 

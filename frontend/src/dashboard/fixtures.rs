@@ -7,12 +7,13 @@ use bazaar_protocol::{
     api::{DigestView, Health, Role},
     status::{
         events::{EventDetails, RaftEvent},
-        health::{ClusterHealth, ClusterState},
+        health::{Absence, ClusterHealth, ClusterState},
         raft_view::{DiskView, LogPosition, LogView, MembershipView, RaftView, VoteView},
     },
 };
 
 use super::{
+    history::ObservedOutage,
     model::{ReplicaState, View},
     traffic::Traffic,
 };
@@ -38,6 +39,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         term: 7,
         vote: VoteView { term: 7, candidate: 3, committed: true },
         leader: Some(3),
+        problem: None,
         log: LogView {
             first: Some(0),
             last: Some(40),
@@ -62,6 +64,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         health: Ok(health),
         round_trip: Duration::from_micros(420),
         raft: Some(raft),
+        is_current: true,
         digest: Some("d1g3st".into()),
     }
 }
@@ -80,7 +83,7 @@ pub(crate) fn view() -> View {
         steady: condition("Healthy: replica 3 leads term 7; can lose 1 more replica"),
         replicas: [1, 2, 3].map(replica).to_vec(),
         catalog_problem: None,
-        catalog_answers: true,
+        catalog_absence: None,
         frontend_problem: None,
         route: Some(3),
         digest_number: 38,
@@ -88,4 +91,47 @@ pub(crate) fn view() -> View {
         events: vec![(3, RaftEvent::new(8_000, 7, EventDetails::Elected))],
         traffic: Traffic::default(),
     }
+}
+
+/// The replicas after the crash of replica 3. Replica 2 has won term 8 at the time 1,040.
+pub(crate) fn after_a_crash() -> Vec<ReplicaState> {
+    let follows = (100, 7, EventDetails::LeaderChanged { leader: Some(3) });
+    let voter = vec![follows.clone(), (1_038, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false })];
+    let winner = vec![
+        follows,
+        (1_035, 7, EventDetails::LeaderLost { leader: 3, exited: true }),
+        (1_037, 8, EventDetails::StoodForElection),
+        (1_040, 8, EventDetails::Elected),
+        (1_048, 8, EventDetails::Ready),
+    ];
+    let mut replicas = [1, 2, 3].map(replica).to_vec();
+    for (replica, events) in replicas.iter_mut().zip([voter, winner]) {
+        let events = events.into_iter().map(|(unix_ms, term, details)| RaftEvent::new(unix_ms, term, details));
+        replica.raft.as_mut().unwrap().events = events.collect();
+    }
+    stop(&mut replicas[2], Absence::Down("refused".into()));
+    replicas
+}
+
+/// What a frontend has seen of that crash.
+pub(crate) fn outage() -> ObservedOutage {
+    ObservedOutage {
+        lost: 3,
+        successor: Some(2),
+        last_contact: 1_029.5,
+        noticed: 1_031.0,
+        found: Some(1_050.0),
+        has_waited: true,
+        gap: Some((1_029.5, 1_053.5)),
+        resent: 12,
+        replayed: 2,
+        expired: 0,
+        newest_order: 500,
+    }
+}
+
+/// Makes a replica unreachable. Its Raft state remains as the last known one.
+pub(crate) fn stop(replica: &mut ReplicaState, why: Absence) {
+    replica.health = Err(why);
+    replica.is_current = false;
 }

@@ -1,10 +1,10 @@
-//! Reconstructs failovers from the events of the replicas and the observations of this frontend.
+//! Combines the events of the replicas with what this frontend has observed of their failovers.
 
 use bazaar_protocol::{
     ReplicaId,
     status::{
         events::{EventDetails, RaftEvent},
-        failover::UnixMs,
+        failover::{Action, Failover, History, Step, UnixMs},
     },
 };
 
@@ -14,22 +14,20 @@ use super::model::ReplicaState;
 pub(crate) const FAILOVERS_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
-/// The maximum number of votes that are shown for one failover. The same limit applies to overwrites of a log.
-const STEPS_OF_A_KIND_MAX: usize = 10;
 /// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
-/// other replicas keeps answering until the frontend hears of the new one.
+/// other replicas keeps answering until the frontend hears of the new one. This also allows for different clocks.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
-/// An event that is more than this long before an election does not count as its cause.
-const CAUSE_BEFORE_MS: f64 = 60_000.0;
 
 /// An outage as this frontend observed it. The fields correspond to those of the gateway's `Outage`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ObservedOutage {
     pub(crate) lost: ReplicaId,
+    pub(crate) successor: Option<ReplicaId>,
     pub(crate) last_contact: UnixMs,
     pub(crate) noticed: UnixMs,
     pub(crate) found: Option<UnixMs>,
-    pub(crate) first_answer: Option<UnixMs>,
+    /// Whether any trade had to wait for the new leader.
+    pub(crate) has_waited: bool,
     /// Start and end of the time in which trades waited and none was answered.
     pub(crate) gap: Option<(UnixMs, UnixMs)>,
     pub(crate) resent: u64,
@@ -39,24 +37,11 @@ pub(crate) struct ObservedOutage {
     pub(crate) newest_order: u64,
 }
 
-/// One change of the leader, with the steps that led to it.
+/// A failover, and what it meant for the trades of this frontend.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Failover {
-    pub(crate) term: u64,
-    pub(crate) leader: ReplicaId,
-    /// Why the leader was replaced, as reported by a replica.
-    pub(crate) cause: Option<String>,
-    /// When a replica reported the cause.
-    pub(crate) suspected: Option<UnixMs>,
-    /// When the new leader started the election.
-    pub(crate) voted: Option<UnixMs>,
-    pub(crate) elected: UnixMs,
-    /// The answers of the other replicas to candidates, oldest first.
-    pub(crate) votes: Vec<(UnixMs, String)>,
-    /// The entries that replicas have lost in the new term, and the snapshots that they have installed, oldest first.
-    pub(crate) overwrites: Vec<(UnixMs, String)>,
-    /// When the first entry of the new term was applied.
-    pub(crate) first_commit: Option<UnixMs>,
+pub(crate) struct ObservedFailover {
+    /// The account of the replicas, with the steps of this frontend added.
+    pub(crate) failover: Failover,
     /// `None` if this frontend was not running or did not use the old leader.
     pub(crate) outage: Option<ObservedOutage>,
     /// The number of orders that were answered before the failover and are missing now. `None` if it is not certain.
@@ -102,86 +87,55 @@ fn sentence(event: &RaftEvent) -> String {
     }
 }
 
-/// Returns the last failovers, newest first; `events` must be in that order too. An election counts as a failover only
-/// if it has a known cause or this frontend saw an outage, which leaves out the first election of a new cluster.
+/// The events of all replicas that have reported any.
+pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
+    History::of(replicas.iter().filter_map(|replica| replica.raft.as_ref()))
+}
+
+/// Returns the last failovers, newest first. An election counts only if it has a known cause or this frontend saw an
+/// outage, which leaves out a start of the whole cluster.
 pub(crate) fn failovers(
-    events: &[(ReplicaId, RaftEvent)],
+    replicas: &[ReplicaState],
     outages: &[ObservedOutage],
     orders: Orders,
-) -> Vec<Failover> {
-    let elections = events.iter().filter(|(_, event)| event.is_election());
-    let elections = elections.map(|(leader, election)| failover(*leader, election, events, outages, orders));
-    elections.filter(|election| election.cause.is_some() || election.outage.is_some()).take(FAILOVERS_MAX).collect()
+) -> Vec<ObservedFailover> {
+    let observed = Failover::all(&history(replicas)).into_iter().rev().map(|mut failover| {
+        let outage = outage_during(&failover, outages);
+        outage.iter().for_each(|outage| add_steps(outage, &mut failover));
+        ObservedFailover { failover, outage, lost: outage.and_then(|outage| lost(outage.newest_order, orders)) }
+    });
+    observed.filter(|it| it.failover.caused().is_some() || it.outage.is_some()).take(FAILOVERS_MAX).collect()
 }
 
-/// Collects what belongs to the `election` of `leader`: its cause, the votes, the overwritten entries, and the outage
-/// that this frontend saw.
-fn failover(
-    leader: ReplicaId,
-    election: &RaftEvent,
-    events: &[(ReplicaId, RaftEvent)],
-    outages: &[ObservedOutage],
-    orders: Orders,
-) -> Failover {
-    let elected = election.unix_ms as UnixMs;
-    // `before` selects the events of earlier terms that happened shortly before this election.
-    let before = |event: &&(ReplicaId, RaftEvent)| {
-        let at = event.1.unix_ms as UnixMs;
-        event.1.term < election.term && at <= elected && elected - at <= CAUSE_BEFORE_MS
+/// The outage at whose end this frontend found the winner of `failover`.
+fn outage_during(failover: &Failover, outages: &[ObservedOutage]) -> Option<ObservedOutage> {
+    let is_during = |outage: &&ObservedOutage| {
+        // If the same replica was elected again, the margin only covers the rounding to milliseconds.
+        let margin_ms = if failover.leader == outage.lost { 1.0 } else { CONTACT_AFTER_ELECTION_MS };
+        let found = outage.found.filter(|_| outage.successor == Some(failover.leader));
+        found.is_some_and(|found| (outage.last_contact - margin_ms..=found + margin_ms).contains(&failover.elected))
     };
-    // Events before the previous election belong to an earlier failover.
-    let older = events.iter().filter(before).take_while(|(_, event)| !event.is_election());
-    // The events are sorted newest first, so `last` finds the earliest cause.
-    let cause = older.filter(|(_, event)| event.is_cause()).last();
-    // This finds the time of an event that the new leader has reported in its new term.
-    let first_of_leader = |is_wanted: fn(&RaftEvent) -> bool| {
-        let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_wanted(event));
-        found.map(|(_, event)| event.unix_ms as UnixMs)
-    };
-    let steps = |is_step: &dyn Fn(&RaftEvent) -> bool| {
-        let found = events.iter().rev().filter(|(_, event)| is_step(event)).take(STEPS_OF_A_KIND_MAX);
-        found.map(|(id, event)| (event.unix_ms as UnixMs, format!("replica {id} {}", event.what))).collect()
-    };
-    // Elections that have failed since the last leader belong to this failover.
-    let earlier_terms = events.iter().filter(|(_, event)| event.is_election()).map(|(_, event)| event.term);
-    let previous_term = earlier_terms.filter(|term| *term < election.term).max().unwrap_or(0);
-    let is_vote = |event: &RaftEvent| match event.details {
-        EventDetails::Voted { term, .. } | EventDetails::VoteRefused { term, .. } => {
-            (previous_term + 1..=election.term).contains(&term)
-                && (elected - event.unix_ms as UnixMs).abs() <= CAUSE_BEFORE_MS
+    // Leaders can change several times within the margin.
+    let distance = |outage: &&ObservedOutage| (outage.found.unwrap_or_default() - failover.elected).abs() as u64;
+    outages.iter().filter(is_during).min_by_key(distance).copied()
+}
+
+/// Adds what this frontend did during `outage` to the steps of `failover`.
+fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
+    let leader = failover.leader;
+    // A leader is found only when it is ready, but the clock of its machine can be ahead.
+    let ready = failover.ready().unwrap_or(failover.elected);
+    let mut add = |at: Option<UnixMs>, replica, action| {
+        if let Some(at) = at {
+            failover.add(Step { at, replica, action });
         }
-        _ => false,
     };
-    let granted = EventDetails::Voted { candidate: leader, term: election.term, is_pre_vote: false };
-    let first_vote = events.iter().rfind(|(_, event)| event.details == granted).map(|(_, it)| it.unix_ms as UnixMs);
-    let is_overwrite = |event: &RaftEvent| {
-        event.term == election.term
-            && matches!(event.details, EventDetails::Truncated { .. } | EventDetails::SnapshotInstalled { .. })
-    };
-    let outage = outages.iter().find(|outage| is_during(outage, leader, elected)).copied();
-    Failover {
-        term: election.term,
-        leader,
-        cause: cause.map(|(_, event)| event.what.clone()),
-        suspected: cause.map(|(_, event)| event.unix_ms as UnixMs),
-        // A candidate records its candidacy only after storing it on disk, which can be after it has received the first
-        // vote. So we take the earlier of the two times.
-        voted: first_of_leader(RaftEvent::is_candidacy).map(|at| first_vote.map_or(at, |vote| at.min(vote))),
-        elected,
-        votes: steps(&is_vote),
-        overwrites: steps(&is_overwrite),
-        first_commit: first_of_leader(RaftEvent::is_readiness),
-        outage,
-        lost: outage.and_then(|outage| lost(outage.newest_order, orders)),
-    }
-}
-
-/// Whether an election happened between the loss of the old leader and the discovery of the new one.
-fn is_during(outage: &ObservedOutage, leader: ReplicaId, elected: UnixMs) -> bool {
-    // The election may seem to come before the last contact with the old leader. If the same replica was elected again,
-    // that is only rounding to milliseconds. Otherwise the old leader may have kept answering for a while.
-    let margin_ms = if leader == outage.lost { 1.0 } else { CONTACT_AFTER_ELECTION_MS };
-    elected >= outage.last_contact - margin_ms && outage.found.is_none_or(|found| elected <= found)
+    // Trades that arrive after the frontend has given up on the old leader were never sent there.
+    add(outage.gap.map(|(begin, _)| begin).filter(|begin| *begin < outage.noticed), outage.lost, Action::TradesStalled);
+    // The frontend may give up on the old leader only because it has found the new one. That is one step.
+    add(Some(outage.noticed).filter(|at| Some(*at) != outage.found), outage.lost, Action::RouteLost);
+    add(outage.found.map(|at| at.max(ready)), leader, Action::RouteFound);
+    add(outage.gap.map(|(_, end)| end.max(ready)), leader, Action::TradeAnswered);
 }
 
 /// Returns how many acknowledged orders a failover has lost. `newest` is the highest order number that was answered
@@ -203,76 +157,34 @@ fn lost(newest: u64, orders: Orders) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::events::EventDetails;
-
     use super::*;
-
-    fn event(id: ReplicaId, unix_ms: u64, term: u64, details: EventDetails) -> (ReplicaId, RaftEvent) {
-        (id, RaftEvent::new(unix_ms, term, details))
-    }
-
-    /// Two elections, newest event first.
-    fn story() -> Vec<(ReplicaId, RaftEvent)> {
-        vec![
-            event(2, 1_048, 8, EventDetails::Ready),
-            event(1, 1_041, 8, EventDetails::LeaderChanged { leader: Some(2) }),
-            event(2, 1_040, 8, EventDetails::Elected),
-            event(2, 1_037, 8, EventDetails::StoodForElection),
-            event(2, 1_035, 7, EventDetails::LeaderLost { leader: 3, exited: true }),
-            event(3, 110, 7, EventDetails::Ready),
-            event(3, 100, 7, EventDetails::Elected),
-            event(1, 90, 6, EventDetails::LeaderLost { leader: 1, exited: false }),
-        ]
-    }
-
-    fn outage() -> ObservedOutage {
-        ObservedOutage {
-            lost: 3,
-            last_contact: 1_029.5,
-            noticed: 1_031.0,
-            found: Some(1_050.0),
-            first_answer: Some(1_053.5),
-            gap: Some((1_029.5, 1_053.5)),
-            resent: 12,
-            replayed: 2,
-            expired: 0,
-            newest_order: 500,
-        }
-    }
+    use crate::dashboard::fixtures::{self, outage};
 
     const AGREED: Orders = Orders { held: Some(510), agreed: Some(505) };
 
-    #[test]
-    fn a_failover_is_measured_from_the_last_response_to_the_first() {
-        let found = failovers(&story(), &[outage()], AGREED);
-        assert_eq!(found.iter().map(|one| (one.term, one.leader)).collect::<Vec<_>>(), [(8, 2), (7, 3)]);
-        let newest = &found[0];
-        assert_eq!(
-            (newest.suspected, newest.voted, newest.first_commit),
-            (Some(1_035.0), Some(1_037.0), Some(1_048.0))
-        );
-        assert_eq!(newest.outage, Some(outage()));
-        assert_eq!(newest.cause.as_ref(), Some(&story()[4].1.what));
-        assert_eq!(newest.lost, Some(0));
-        assert_eq!((found[1].outage, found[1].lost, found[1].suspected), (None, None, Some(90.0)));
+    fn newest(outages: &[ObservedOutage]) -> ObservedFailover {
+        failovers(&fixtures::after_a_crash(), outages, AGREED).remove(0)
     }
 
     #[test]
-    fn a_failover_has_its_votes_and_the_entries_that_it_overwrote() {
-        let mut events = story();
-        events.insert(0, event(3, 9_000, 8, EventDetails::Truncated { first: 41, last: 41 }));
-        events.insert(4, event(1, 1_039, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false }));
-        let found = failovers(&events, &[], AGREED);
-        assert_eq!(found[0].votes, [(1_039.0, "replica 1 voted for replica 2 in term 8".into())]);
-        assert!(found[0].overwrites[0].1.starts_with("replica 3 removed entry 41"), "{found:?}");
-        assert!(found[1].votes.is_empty() && found[1].overwrites.is_empty(), "{found:?}");
+    fn the_steps_of_the_frontend_enclose_the_election_even_if_its_clock_is_behind() {
+        for found in [1_050.0, 1_039.0] {
+            let outage = ObservedOutage { found: Some(found), gap: Some((1_029.5, found + 3.5)), ..outage() };
+            let ObservedFailover { failover, lost, .. } = newest(&[outage]);
+            let actions: Vec<Action> = failover.steps.into_iter().map(|step| step.action).collect();
+            assert_eq!(actions[..2], [Action::TradesStalled, Action::RouteLost]);
+            assert_eq!(actions[6..], [Action::Ready, Action::RouteFound, Action::TradeAnswered]);
+            assert_eq!(lost, Some(0));
+        }
     }
 
     #[test]
-    fn the_first_election_of_a_new_cluster_is_not_a_failover() {
-        let mut events = story();
-        events.truncate(7);
-        assert_eq!(failovers(&events, &[], AGREED).iter().map(|one| one.term).collect::<Vec<_>>(), [8]);
+    fn an_election_without_a_cause_or_an_outage_is_a_start_and_no_failover() {
+        let mut replicas = fixtures::after_a_crash();
+        assert_eq!(failovers(&replicas, &[], AGREED).len(), 1);
+        replicas[1].raft.as_mut().unwrap().events.remove(1);
+        assert_eq!(failovers(&replicas, &[], AGREED), []);
+        assert_eq!(failovers(&replicas, &[outage()], AGREED).len(), 1);
     }
 
     #[test]
@@ -292,7 +204,7 @@ mod tests {
             EventDetails::TransferFailed { reason: reason() },
             EventDetails::SnapshotRefused { by: 3, reason: reason() },
         ];
-        let mut replica = crate::dashboard::fixtures::replica(1);
+        let mut replica = fixtures::replica(1);
         replica.raft.as_mut().unwrap().events = hidden.map(|details| RaftEvent::new(5, 7, details)).into();
         let shown = events(&[replica]);
         assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");
@@ -302,12 +214,14 @@ mod tests {
     #[test]
     fn an_isolated_leader_can_answer_the_frontend_after_the_election() {
         let isolated = ObservedOutage { last_contact: 1_045.0, ..outage() };
-        assert_eq!(failovers(&story(), &[isolated], AGREED)[0].outage, Some(isolated));
+        assert_eq!(newest(&[isolated]).outage, Some(isolated));
     }
 
     #[test]
-    fn an_election_after_the_next_leader_was_found_belongs_to_another_failover() {
-        let later = ObservedOutage { last_contact: 2_200.0, found: Some(2_300.0), ..outage() };
-        assert_eq!(failovers(&story(), &[later], AGREED)[0].outage, None);
+    fn the_outage_of_another_failover_does_not_count() {
+        let later = ObservedOutage { last_contact: 1_200.0, found: Some(1_300.0), ..outage() };
+        assert_eq!(newest(&[outage(), later]).outage, Some(outage()));
+        assert_eq!(newest(&[ObservedOutage { last_contact: 2_200.0, found: Some(2_300.0), ..outage() }]).outage, None);
+        assert_eq!(newest(&[ObservedOutage { successor: Some(1), ..outage() }]).outage, None);
     }
 }

@@ -3,15 +3,18 @@
 //! A replica describes its whole log by the first entry of each term ([`LogView`]). So any part of it can be drawn without
 //! reading an entry.
 
-use std::ops::RangeInclusive;
+use std::collections::BTreeMap;
 
-use bazaar_protocol::status::raft_view::{EntryState, LogView};
+use bazaar_protocol::{
+    ReplicaId,
+    status::raft_view::{EntryState, LogPosition, LogView},
+};
 
-use super::model::ReplicaState;
+use super::{history::history, model::ReplicaState};
 
-/// The number of consecutive log indexes that the dashboard shows side by side. We call such a range a window.
-pub(crate) const WINDOW_ENTRIES: u64 = 10;
-/// In the window around the start of the newest term, this many indexes come before the term's first entry.
+/// The number of columns of the picture. If it has two ranges of indexes, the one in the middle is the gap between them.
+pub(crate) const COLUMNS: u64 = 21;
+/// The range around the start of a term has this many indexes before the term's first entry.
 const BEFORE_TERM_ENTRIES: u64 = 4;
 
 /// One index in the log of one replica.
@@ -19,13 +22,13 @@ const BEFORE_TERM_ENTRIES: u64 = 4;
 pub(crate) enum Cell {
     /// The log ends before this index.
     Missing,
+    /// The replica does not answer, and its log may have an entry here.
+    Unknown,
     /// A snapshot has replaced the entry.
     Purged,
     Entry {
         term: u64,
         state: EntryState,
-        /// Whether the replica itself knows that the entry is committed.
-        is_known: bool,
     },
 }
 
@@ -38,17 +41,22 @@ pub(crate) struct Lane<'a> {
 
 /// The logs of all replicas.
 #[derive(Debug)]
-pub(crate) struct Lanes<'a>(pub(crate) Vec<Lane<'a>>);
+pub(crate) struct Lanes<'a> {
+    pub(crate) rows: Vec<Lane<'a>>,
+    /// The leader of each term, as far as the events tell.
+    leaders: BTreeMap<u64, ReplicaId>,
+}
 
 impl<'a> Lanes<'a> {
     /// Creates one lane for each replica, with the newest known state of its log.
     pub(crate) fn of(replicas: &'a [ReplicaState]) -> Self {
-        Self(replicas.iter().map(|replica| Lane { replica, log: newest_log(replica, replicas) }).collect())
+        let rows = replicas.iter().map(|replica| Lane { replica, log: newest_log(replica, replicas) }).collect();
+        Self { rows, leaders: history(replicas).leaders() }
     }
 
     /// Iterates over the logs of all replicas that have reported one.
     fn logs(&self) -> impl Iterator<Item = &LogView> {
-        self.0.iter().filter_map(|lane| lane.log.as_ref())
+        self.rows.iter().filter_map(|lane| lane.log.as_ref())
     }
 
     /// The highest index that any replica knows to be committed.
@@ -56,44 +64,48 @@ impl<'a> Lanes<'a> {
         self.logs().filter_map(|log| log.committed).map(|entry| entry.index).max()
     }
 
-    /// The highest term in any log, and the indexes around its first entry.
-    pub(crate) fn around_newest_term(&self) -> Option<(u64, RangeInclusive<u64>)> {
-        // A log that has purged the first entries of the term reports a later start. So among the logs with the highest
-        // term, take the lowest index.
-        let starts = self.logs().filter_map(|log| log.terms.last());
-        let first = starts.max_by_key(|first| (first.term, std::cmp::Reverse(first.index)))?;
-        Some((first.term, window(first.index.saturating_sub(BEFORE_TERM_ENTRIES))))
+    /// The last index of the longest log.
+    pub(crate) fn last(&self) -> u64 {
+        self.logs().filter_map(|log| log.last).max().unwrap_or(0)
     }
 
-    /// Whether every log with entries of this term has purged the first of them.
-    pub(crate) fn has_purged_start_of(&self, term: u64) -> bool {
-        let mut logs = self.logs().filter(|log| log.terms.iter().any(|first| first.term == term));
-        logs.all(|log| log.purged.is_some_and(|purged| purged.term == term))
+    /// The index of the first entry of `term`. `None` if no log has that entry, or all have purged it.
+    pub(crate) fn start_of(&self, term: u64) -> Option<u64> {
+        let has_start = |log: &&LogView| log.purged.is_none_or(|purged| purged.term < term);
+        let mut starts = self.logs().filter(has_start).flat_map(|log| &log.terms);
+        starts.find(|first| first.term == term).map(|first| first.index)
     }
 
-    /// Returns the window of indexes that ends at the last entry of the longest log.
-    pub(crate) fn newest(&self) -> RangeInclusive<u64> {
-        let last = self.logs().filter_map(|log| log.last).max().unwrap_or(0);
-        window(last.saturating_sub(WINDOW_ENTRIES - 1))
+    /// The index of each of the [`COLUMNS`], or `None` for a gap. They show the newest entries, and also those around the
+    /// index `pinned`. No index appears twice.
+    pub(crate) fn columns(&self, pinned: Option<u64>) -> Vec<Option<u64>> {
+        let end = (self.last() + 1).max(COLUMNS);
+        let half = COLUMNS / 2;
+        match pinned.map(|index| index.saturating_sub(BEFORE_TERM_ENTRIES)).filter(|first| first + COLUMNS < end) {
+            Some(first) => (first..first + half).map(Some).chain([None]).chain((end - half..end).map(Some)).collect(),
+            None => (end - COLUMNS..end).map(Some).collect(),
+        }
     }
 
     /// Returns what the log of `lane` has at `index`. The state of an entry is judged against the logs of all replicas.
     pub(crate) fn cell(&self, lane: &Lane<'_>, index: u64) -> Cell {
-        let Some(log) = &lane.log else { return Cell::Missing };
-        match log.entry(index) {
-            Some(entry) => {
-                let state = EntryState::of(entry, self.logs());
-                Cell::Entry { term: entry.term, state, is_known: log.is_committed(index) }
-            }
-            None if log.purged.is_some_and(|purged| index <= purged.index) => Cell::Purged,
-            None => Cell::Missing,
+        let judged = |entry: LogPosition| Cell::Entry { term: entry.term, state: EntryState::of(entry, self.logs()) };
+        let log = lane.log.as_ref();
+        if let Some(entry) = log.and_then(|log| log.entry(index)) {
+            return judged(entry);
         }
+        if log.and_then(|log| log.purged).is_some_and(|purged| index <= purged.index) {
+            return Cell::Purged;
+        }
+        if lane.replica.is_current || index > self.last() {
+            return Cell::Missing;
+        }
+        // The replica's log has grown since its last report. It is sure to have the committed entries that it added
+        // itself, as their leader.
+        let is_own = |entry: &LogPosition| self.leaders.get(&entry.term) == Some(&lane.replica.id);
+        let mut copies = self.logs().filter_map(|log| log.entry(index)).filter(is_own).map(judged);
+        copies.find(|cell| matches!(cell, Cell::Entry { state: EntryState::Committed, .. })).unwrap_or(Cell::Unknown)
     }
-}
-
-/// Returns the range of `WINDOW_ENTRIES` log indexes that begins at `first`.
-fn window(first: u64) -> RangeInclusive<u64> {
-    first..=first + WINDOW_ENTRIES - 1
 }
 
 /// Returns the log that a replica has reported, extended by the entries that it has since acknowledged to its leader.
@@ -116,22 +128,27 @@ fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::raft_view::{FollowerView, LogPosition};
+    use bazaar_protocol::status::raft_view::FollowerView;
 
     use super::*;
-    use crate::dashboard::fixtures::replica;
+    use crate::dashboard::fixtures::{self, replica};
 
     fn log(replica: &mut ReplicaState) -> &mut LogView {
         &mut replica.raft.as_mut().unwrap().log
     }
 
     #[test]
-    fn one_window_has_the_last_change_of_term_and_one_the_newest_entries() {
-        let replicas = [replica(1), replica(3)];
+    fn the_columns_have_the_newest_entries_and_those_around_the_pinned_one_but_none_twice() {
+        let mut replicas = [replica(1)];
+        let range = |indexes: std::ops::RangeInclusive<u64>| indexes.map(Some).collect::<Vec<_>>();
         let lanes = Lanes::of(&replicas);
-        assert_eq!(lanes.around_newest_term(), Some((7, 7..=16)));
-        assert_eq!(lanes.newest(), 31..=40);
-        assert_eq!(Lanes::of(&[]).around_newest_term(), None);
+        assert_eq!(lanes.columns(lanes.start_of(7)), [range(7..=16), vec![None], range(31..=40)].concat());
+        assert_eq!(lanes.columns(Some(23)), [range(19..=28), vec![None], range(31..=40)].concat());
+        assert_eq!((lanes.columns(Some(24)), lanes.columns(None)), (range(20..=40), range(20..=40)));
+        log(&mut replicas[0]).last = Some(2);
+        assert_eq!(Lanes::of(&replicas).columns(Some(1)), range(0..=20));
+        log(&mut replicas[0]).purged = Some(LogPosition { term: 7, index: 12 });
+        assert_eq!(Lanes::of(&replicas).start_of(7), None);
     }
 
     #[test]
@@ -139,11 +156,25 @@ mod tests {
         let mut replicas = [replica(1), replica(3)];
         log(&mut replicas[0]).committed = Some(LogPosition { term: 7, index: 35 });
         let lanes = Lanes::of(&replicas);
-        let committed = |is_known| Cell::Entry { term: 7, state: EntryState::Committed, is_known };
-        assert_eq!(
-            [35, 36, 41].map(|index| lanes.cell(&lanes.0[0], index)),
-            [committed(true), committed(false), Cell::Missing]
-        );
+        let committed = Cell::Entry { term: 7, state: EntryState::Committed };
+        assert_eq!([36, 41].map(|index| lanes.cell(&lanes.rows[0], index)), [committed, Cell::Missing]);
+    }
+
+    #[test]
+    fn a_dead_leader_has_the_entries_that_it_added_and_the_rest_of_its_log_is_unknown() {
+        let mut replicas = fixtures::after_a_crash();
+        for survivor in &mut replicas[..2] {
+            log(survivor).terms.push(LogPosition { term: 8, index: 39 });
+            log(survivor).committed = Some(LogPosition { term: 8, index: 40 });
+        }
+        log(&mut replicas[2]).last = Some(30);
+        log(&mut replicas[2]).committed = Some(LogPosition { term: 7, index: 30 });
+        let expected = [Cell::Entry { term: 7, state: EntryState::Committed }, Cell::Unknown, Cell::Missing];
+        for last_report in [replicas[2].raft.clone(), None] {
+            replicas[2].raft = last_report;
+            let lanes = Lanes::of(&replicas);
+            assert_eq!([38, 39, 41].map(|index| lanes.cell(&lanes.rows[2], index)), expected);
+        }
     }
 
     #[test]
@@ -154,10 +185,7 @@ mod tests {
         old.last = Some(11);
         old.committed = Some(LogPosition { term: 6, index: 10 });
         let lanes = Lanes::of(&replicas);
-        assert_eq!(
-            lanes.cell(&lanes.0[0], 11),
-            Cell::Entry { term: 6, state: EntryState::Conflicting, is_known: false }
-        );
+        assert_eq!(lanes.cell(&lanes.rows[0], 11), Cell::Entry { term: 6, state: EntryState::Conflicting });
     }
 
     #[test]
@@ -167,6 +195,6 @@ mod tests {
         let follower =
             FollowerView { id: 1, incarnation: 0, matched: Some(38), lag: None, lag_ms: None, problem: None };
         replicas[1].raft.as_mut().unwrap().followers.push(follower);
-        assert_eq!(Lanes::of(&replicas).0[0].log.as_ref().unwrap().last, Some(38));
+        assert_eq!(Lanes::of(&replicas).rows[0].log.as_ref().unwrap().last, Some(38));
     }
 }

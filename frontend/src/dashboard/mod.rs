@@ -1,14 +1,15 @@
 //! The dashboard at `/ui`, on which people can trade and watch the cluster work.
 //!
 //! It has two views. *Market* is a script that uses the public API like any other client (`assets/market.js`).
-//! *Cluster* shows the logs of the replicas, the failovers and the traffic. The frontend renders that view as HTML, and
+//! *Cluster* shows the processes, their logs, and a replay of each failover. The frontend renders that view as HTML, and
 //! browsers update it from a stream of server-sent events.
 //!
 //! # How the view Cluster is updated
 //!
 //! 1. While a dashboard is open, one task asks all processes for their state ([`collect`]), and stores the answers in a
 //!    [`model::View`].
-//! 2. [`lanes`] aligns the logs, [`history`] reconstructs the failovers, and [`traffic`] calculates the rates.
+//! 2. [`lanes`] aligns the logs, [`history`] adds this frontend's steps to the failovers, and [`traffic`] calculates
+//!    the rates.
 //! 3. [`render`] turns the view into named pieces of HTML, and [`parts`] notes which of them have changed.
 //! 4. [`stream`] sends the changed pieces to each browser.
 //!
@@ -21,6 +22,7 @@
 //! - All clients that may read get the same stream, so it must not contain operations, accounts, idempotency keys or
 //!   internal addresses. The operations of a log entry are fetched separately, and filtered for each client
 //!   ([`log_entry`]).
+//! - The page shows only what a process has reported. What is unknown or outdated is marked as such.
 //! - The updates cost the cluster the same for any number of browsers, and stop soon after the last dashboard is
 //!   closed.
 //!
@@ -133,10 +135,11 @@ impl Ui {
             collector.reset_rates();
             while self.is_watched() {
                 let started = Instant::now();
-                let view = collector.collect().await;
+                let view = collector.collect(self.control.as_ref()).await;
                 // `verbs` returns the buttons for a process. There are none unless the dashboard controls a local
                 // cluster.
-                let verbs = |process: &str| self.control.as_ref().map_or(&[][..], |control| control.verbs(process));
+                let verbs =
+                    |process: &str| self.control.as_ref().map_or(&[][..], |control| control.state(process).verbs());
                 let parts = render::parts(&view, &verbs);
                 self.parts.send_modify(|known| known.update(parts));
                 *self.admins() = collector.admins();

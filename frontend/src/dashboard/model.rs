@@ -7,12 +7,12 @@ use bazaar_protocol::{
     api::{Health, Role},
     status::{
         events::RaftEvent,
-        health::{ClusterHealth, ReplicaReport},
+        health::{Absence, ClusterHealth, ReplicaReport},
         raft_view::RaftView,
     },
 };
 
-use super::{history::Failover, traffic::Traffic};
+use super::{history::ObservedFailover, traffic::Traffic};
 
 /// Everything that the dashboard knows about the cluster at one update.
 #[derive(Debug, Clone)]
@@ -28,8 +28,8 @@ pub(crate) struct View {
     pub(crate) replicas: Vec<ReplicaState>,
     /// Why the catalog is not ready, or `None` if it is.
     pub(crate) catalog_problem: Option<String>,
-    /// Whether the catalog responds, ready or not.
-    pub(crate) catalog_answers: bool,
+    /// Why the catalog does not respond; `None` if it does, ready or not.
+    pub(crate) catalog_absence: Option<Absence>,
     /// Why this frontend is not ready, or `None` if it is.
     pub(crate) frontend_problem: Option<String>,
     /// The replica to which this frontend sends trades.
@@ -37,7 +37,7 @@ pub(crate) struct View {
     /// The last order that the digests cover.
     pub(crate) digest_number: u64,
     /// The last failovers, newest first.
-    pub(crate) failovers: Vec<Failover>,
+    pub(crate) failovers: Vec<ObservedFailover>,
     /// The last events of all replicas, newest first.
     pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
@@ -60,11 +60,13 @@ pub(crate) fn newest_leader(replicas: &[ReplicaState]) -> Option<&ReplicaState> 
 pub(crate) struct ReplicaState {
     pub(crate) id: ReplicaId,
     /// The replica's health, or why it did not answer.
-    pub(crate) health: Result<Health, String>,
+    pub(crate) health: Result<Health, Absence>,
     /// The response time.
     pub(crate) round_trip: Duration,
-    /// The Raft state, or the last known one if the replica is unreachable.
+    /// The last Raft state that the replica has reported.
     pub(crate) raft: Option<RaftView>,
+    /// Whether `raft` is from this update.
+    pub(crate) is_current: bool,
     /// The digest of the orders up to [`View::digest_number`].
     pub(crate) digest: Option<String>,
 }
@@ -94,11 +96,22 @@ impl ReplicaState {
         self.health.as_ref().ok().map(|health| health.term)
     }
 
-    /// The role in lower case, or `down`.
+    /// The Raft state, unless it is from an earlier update.
+    pub(crate) fn current(&self) -> Option<&RaftView> {
+        self.raft.as_ref().filter(|_| self.is_current)
+    }
+
+    /// Whether this replica calls itself the leader, but cannot commit.
+    pub(crate) fn has_lost_majority(&self) -> bool {
+        self.current().is_some_and(|raft| raft.role == Role::Leader && raft.problem.is_some())
+    }
+
+    /// The role in lower case, such as `isolated leader`, or why the replica has reported none, such as `paused`.
     pub(crate) fn role(&self) -> String {
         match &self.health {
+            Ok(health) if health.isolated => format!("isolated {}", health.role_name()),
             Ok(health) => health.role_name(),
-            Err(_) => "down".into(),
+            Err(absence) => absence.state().into(),
         }
     }
 
@@ -118,7 +131,7 @@ impl ReplicaState {
             }
             _ => None,
         };
-        ReplicaReport { id: self.id, health: self.health.clone(), is_denied: false, leads_for }
+        ReplicaReport { id: self.id, health: self.health.clone(), leads_for }
     }
 }
 

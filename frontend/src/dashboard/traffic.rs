@@ -8,6 +8,9 @@ use crate::metrics;
 
 /// The charts show this many seconds.
 pub(crate) const CHART_SECONDS: f64 = 120.0;
+/// A rate covers at least this many milliseconds. Updates can come faster, but a few requests in a fraction of a second
+/// would make the rate jump.
+const SAMPLE_MS_MIN: f64 = 900.0;
 
 /// Metrics of one update, by name with labels.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -112,13 +115,18 @@ pub(crate) struct Traffic {
 pub(crate) struct Meter {
     /// The time of the previous reading in milliseconds since 1970, and its values. `None` before the first reading.
     last: Option<(f64, Counters)>,
-    samples: Vec<Sample>,
+    /// The result of that reading.
+    traffic: Traffic,
 }
 
 impl Meter {
     /// Takes a new reading of the metrics, and returns the traffic since the previous one. `at_ms` is the time of the
     /// reading in milliseconds since 1970.
     pub(crate) fn read(&mut self, at_ms: f64, counters: Counters) -> Traffic {
+        if self.last.as_ref().is_some_and(|(last_at, _)| (0.0..SAMPLE_MS_MIN).contains(&(at_ms - last_at))) {
+            return self.traffic.clone();
+        }
+        let mut samples = std::mem::take(&mut self.traffic.samples);
         let (last_at, last) = self.last.take().unwrap_or_else(|| (at_ms, counters.clone()));
         let seconds = (at_ms - last_at) / 1_000.0;
         let rate = |before: f64, after: f64| if seconds > 0.0 { (after - before).max(0.0) / seconds } else { 0.0 };
@@ -134,20 +142,20 @@ impl Meter {
         if seconds > 0.0 {
             let trades = trades.per_second;
             let lookups = lookups.per_second;
-            self.samples.push(Sample { at_ms, trades, lookups });
-            self.samples.retain(|sample| at_ms - sample.at_ms <= CHART_SECONDS * 1_000.0);
+            samples.push(Sample { at_ms, trades, lookups });
+            samples.retain(|sample| at_ms - sample.at_ms <= CHART_SECONDS * 1_000.0);
         }
-        let traffic = Traffic {
+        self.traffic = Traffic {
             trades,
             lookups,
-            samples: self.samples.clone(),
+            samples,
             errors: counters.errors(),
             cached: Some(counters.lookups())
                 .filter(|all| *all > 0.0)
                 .map(|all| counters.get(&metrics::CACHE_HITS) / all),
         };
         self.last = Some((at_ms, counters));
-        traffic
+        self.traffic.clone()
     }
 
     /// Forgets all readings. Call this when updates resume after a pause, because a rate over that pause would be
@@ -184,6 +192,7 @@ mod tests {
         let second = meter.read(3_000.0, Counters::parse(&text(300, 70, 140, 10)));
         assert_eq!((second.trades.per_second, second.lookups.per_second), (100.0, 30.0));
         assert_eq!(second.samples, [Sample { at_ms: 3_000.0, trades: 100.0, lookups: 30.0 }]);
+        assert_eq!(meter.read(3_300.0, Counters::parse(&text(301, 70, 141, 10))), second, "too soon for a rate");
         assert_eq!(second.errors, BTreeMap::from([("no_leader".to_owned(), 2)]));
         assert_eq!((first.cached, Meter::default().read(0.0, Counters::default()).cached), (Some(1.0), None));
     }

@@ -284,7 +284,7 @@ impl<I: Item> Batcher<I> {
             let error = match (I::IS_WRITE, maybe_applied) {
                 (false, _) => unavailable(),
                 // The entry may be committed, now or later. A client that took this for a failure would buy twice.
-                (true, true) => outcome_unknown(),
+                (true, true) => outcome_unknown(&unavailable()),
                 (true, false) => unavailable().with_outcome(CommitStatus::NotApplied),
             };
             effects.push(I::effect(Output::Respond { id: request.id, result: Err(error) }));
@@ -334,11 +334,8 @@ fn may_have_been_applied(error: &CallError) -> bool {
     }
 }
 
-/// The error for a write that may have been executed, but has no response at its deadline.
-fn outcome_unknown() -> ApiError {
-    ApiError::new(
-        ErrorKind::OutcomeUnknown,
-        "the outcome of the trade is unknown; send it again with the same idempotency key",
-    )
-    .with_outcome(CommitStatus::Unknown)
+/// The error for a write that may have been executed, but has no response at its deadline because of `cause`.
+fn outcome_unknown(cause: &ApiError) -> ApiError {
+    let message = format!("outcome unknown: {}; retry with the same idempotency key", cause.reason());
+    ApiError::new(ErrorKind::OutcomeUnknown, message).with_outcome(CommitStatus::Unknown)
 }

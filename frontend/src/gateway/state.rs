@@ -123,7 +123,7 @@ impl GatewayState {
 fn unavailable(leader: &Result<Route, ApiError>) -> ApiError {
     match leader {
         Ok(Route { replica, .. }) => {
-            let message = format!("replica {replica} leads but did not accept the request in time; try again");
+            let message = format!("replica {replica} leads but did not handle the request in time; try again");
             ApiError::new(ErrorKind::NoLeader, message)
         }
         Err(error) => error.clone(),

@@ -147,7 +147,7 @@ async fn an_accepted_write_does_not_fail_with_the_503_of_the_read_after_it() {
     let attempt = async || {
         bazaar.shared.world().operations.clear();
         let answer = send(impatient.post_to("/orders/1/returns").header("idempotency-key", "k")).await;
-        let is_late = bazaar.shared.world().operations.is_empty() || answer.text.contains("outcome of the trade");
+        let is_late = bazaar.shared.world().operations.is_empty() || answer.text.contains("outcome unknown");
         (!is_late).then_some(answer)
     };
     let answer = wait_until("the leader answers the write in time", attempt).await.unwrap();

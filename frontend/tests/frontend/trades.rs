@@ -132,7 +132,7 @@ async fn a_trade_that_may_have_been_executed_fails_with_an_unknown_outcome() {
     let bazaar = bazaar().await;
     bazaar.shared.world().lost_answers = usize::MAX;
     let answer = bazaar.impatient_frontend().await.post_keyed("k1", BUY_3).await;
-    answer.assert_error(504, "outcome_unknown", "the outcome of the trade is unknown");
+    answer.assert_error(504, "outcome_unknown", "outcome unknown: ");
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
     bazaar.until("the trade", |world| !world.orders.is_empty()).await;
     bazaar.shared.world().lost_answers = 0;

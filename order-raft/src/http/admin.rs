@@ -129,6 +129,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
             committed: metrics.vote.committed,
         },
         leader: admin.node.present_leader(&status),
+        problem: admin.node.why_no_progress(status.role),
         log: log_view(&metrics),
         snapshot: metrics.snapshot.map(position),
         snapshot_problem: admin.state.snapshot_problem(),

@@ -93,6 +93,18 @@ impl Node {
         }
     }
 
+    /// Explains why nothing is committed, as far as this replica can see in its `role`. `None` if it leads a majority, or
+    /// hears a leader.
+    pub(crate) fn why_no_progress(&self, role: Role) -> Option<String> {
+        if role == Role::Leader {
+            self.why_no_commit().map(|why| format!("this leader has lost its majority; {why}"))
+        } else if self.hears_leader() {
+            None
+        } else {
+            Some(self.why_no_leader())
+        }
+    }
+
     /// Whether this replica cannot read some of its old data.
     pub(crate) fn is_damaged(&self) -> bool {
         self.condition.damage().is_some()

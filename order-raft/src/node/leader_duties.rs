@@ -49,6 +49,7 @@ async fn run_ticks(node: &Node) -> ! {
     let mut preference = Preference::default();
     let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
+    let mut had_quorum = true;
     for tick in 1_u64.. {
         // Wait for the next tick, and record how late it came. A busy process measures round trips as too long.
         placement.note_lateness(ticks.tick().await.elapsed());
@@ -60,6 +61,12 @@ async fn run_ticks(node: &Node) -> ! {
         if report.state.is_leader() {
             update_followers(node, &report);
             leaderless_ticks = 0;
+            let has_quorum = node.why_no_commit().is_none();
+            if has_quorum != had_quorum {
+                let event = if has_quorum { EventDetails::QuorumBack } else { EventDetails::QuorumLost };
+                node.events.note(report.current_term, event);
+                had_quorum = has_quorum;
+            }
             // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
             // before it changes the membership.
             if node.admit().is_ok() {
@@ -75,6 +82,7 @@ async fn run_ticks(node: &Node) -> ! {
                 node.events.note(report.current_term, EventDetails::NoLeader { reason: node.why_no_leader() });
             }
             // Forget what this replica saw as the leader, because that will be out of date if it leads again.
+            had_quorum = true;
             node.frontends.reset();
             preference = Preference::default();
             placement.interrupt();

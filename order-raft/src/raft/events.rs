@@ -168,7 +168,13 @@ impl EventFile {
 
 /// Compares two consecutive statuses of a replica, and returns the events that have happened between them.
 pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetails> {
-    let mut events: Vec<EventDetails> = role_change(before, after).into_iter().collect();
+    let mut events = Vec::new();
+    // An election can be over between two statuses. Its winner was a candidate all the same.
+    if after.role == Role::Leader && before.term != after.term {
+        events.extend([EventDetails::StoodForElection, EventDetails::Elected]);
+    } else {
+        events.extend(role_change(before, after));
+    }
     if after.own_term_applied && !before.own_term_applied {
         events.push(EventDetails::Ready);
     }
@@ -204,9 +210,7 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, time::Duration};
-
-    use super::{EVENTS_MAX, EventDetails, Events, FILE, FILE_LINES_MAX, UNWRITTEN_MAX};
+    use super::*;
 
     /// Waits for the writing thread.
     fn wait_until(holds: impl Fn() -> bool) {
@@ -227,6 +231,26 @@ mod tests {
 
     fn wait_for_lines(folder: &std::path::Path, holds: impl Fn(usize) -> bool) {
         wait_until(|| holds(fs::read_to_string(folder.join(FILE)).unwrap_or_default().lines().count()));
+    }
+
+    #[test]
+    fn a_candidacy_is_recorded_however_short_it_was() {
+        let status = |role, term| ReplicaStatus {
+            role,
+            leader: None,
+            term,
+            own_term_applied: false,
+            quorum_ack: None,
+            last_log_index: None,
+            committed: None,
+            applied: None,
+            snapshot: None,
+        };
+        let leader = status(Role::Leader, 2);
+        assert_eq!(describe(&status(Role::Candidate, 2), &leader), [EventDetails::Elected]);
+        for before in [Role::Follower, Role::Candidate, Role::Leader] {
+            assert_eq!(describe(&status(before, 1), &leader), [EventDetails::StoodForElection, EventDetails::Elected]);
+        }
     }
 
     #[test]

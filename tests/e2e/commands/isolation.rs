@@ -1,9 +1,13 @@
-//! `bazaar cluster isolate` and `heal`, and what the replicas show of a partition.
+//! What `bazaar cluster` and the replicas tell of a fault: the election, a lost majority, and a partition.
 
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{command::run, process::binary, wait_until};
+use bazaar_harness::{
+    command::{Running, run},
+    process::binary,
+    wait_until,
+};
 use serde_json::Value;
 
 use crate::commands::local_cluster::Local;
@@ -44,7 +48,9 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
     let old = leader(&cluster).await?;
     let before = raft(&cluster, old).await?;
     let index = before["log"]["last"].as_u64().context("the log is empty")? + 1;
-    cluster.succeeds(&["isolate", "leader"])?;
+    // The command returns only after the election, when it is too late for the trade.
+    let isolate = Running::start(&mut cluster.command(&["isolate", "leader"]))?;
+    event(&cluster, old, "isolated").await?;
     // The frontend can give up before the election is over.
     let order = wait_until("the trade is answered", || async {
         cluster.prepared.trade("k", "S0", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
@@ -61,6 +67,9 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
     ensure!(event(&cluster, new, "leader_lost").await?["exited"] == false);
     let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
     ensure!(event(&cluster, voter, "voted").await?["candidate"] == new);
+    let told = isolate.finish()?.out;
+    ensure!(told.contains("is silent") && told.contains(&format!("replica {new} was elected")), "{told}");
+    event(&cluster, old, "quorum_lost").await?;
     let status = cluster.succeeds(&["status"])?;
     ensure!(status.contains("isolated leader") && status.contains("cluster heal"), "{status}");
 
@@ -90,4 +99,54 @@ fn a_cut_can_be_repeated_survives_a_start_and_ends_with_a_restart() -> Result<()
     cluster.succeeds(&["heal"])?;
     cluster.succeeds(&["resume", "1"])?;
     cluster.wait_healthy()
+}
+
+#[tokio::test]
+async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()> {
+    let cluster = Local::start()?;
+    for (verb, cause, undo) in [("kill", "has exited", "restart"), ("pause", "is silent", "resume")] {
+        let old = leader(&cluster).await?;
+        let told = cluster.succeeds(&[verb, &old.to_string()])?;
+        let voter = told.lines().find_map(|line| line.split_once("ms  replica ")?.1.split_once(" voted for replica "));
+        let (voter, new) = voter.with_context(|| format!("nobody has voted:\n{told}"))?;
+        let view = raft(&cluster, new.parse()?).await?;
+        ensure!(
+            view["role"] == "leader" && raft(&cluster, voter.parse()?).await?["vote"]["for"] == view["id"],
+            "{told}"
+        );
+        let elected = format!("replica {new} was elected, and leads term {}", view["term"]);
+        ensure!(told.contains(&format!("the leader, replica {old}, {cause}")) && told.contains(&elected), "{told}");
+        cluster.succeeds(&[undo, &old.to_string()])?;
+        cluster.wait_healthy()?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -> Result<()> {
+    let cluster = Local::start()?;
+    let id = leader(&cluster).await?;
+    let [first, second] = [id % 3 + 1, (id + 1) % 3 + 1].map(|follower| follower.to_string());
+    let told = cluster.succeeds(&["kill", &first])?;
+    ensure!(told.lines().count() == 1, "{told}");
+    let told = cluster.succeeds(&["pause", &second])?;
+    ensure!(told.contains("no majority is left: 1 of 3 replicas"), "{told}");
+
+    event(&cluster, id, "quorum_lost").await?;
+    let url = format!("{}/admin/raft", cluster.prepared.admin_url(id));
+    let text = cluster.prepared.client().get(url).send().await?.text().await?;
+    let fields: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("    \"")?.split('"').next()).collect();
+    ensure!(fields.starts_with(&["role", "term", "leader", "problem"]) && fields.ends_with(&["events"]), "{text}");
+    ensure!(text.contains("this leader has lost its majority"), "{text}");
+
+    let mut buy = Command::new(binary("bazaar"));
+    buy.args(["buy", "S0", "1", "--key", "k", "--url", &cluster.prepared.url()]);
+    let error = run(buy)?.err;
+    let (reason, advice) = error.lines().last().and_then(|line| line.split_once("; ")).context("no advice")?;
+    ensure!(reason.starts_with("error: outcome unknown: ") && advice == "retry safely with --key 'k'", "{error}");
+
+    cluster.succeeds(&["resume", &second])?;
+    event(&cluster, id, "quorum_back").await?;
+    ensure!(raft(&cluster, id).await?["problem"].is_null());
+    Ok(())
 }

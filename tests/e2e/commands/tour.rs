@@ -57,7 +57,9 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "killed replica-",
         "restarted replica-",
         " buy demo-",
-        "(used before; this is the order from then)",
+        "used before",
+        "heartbeats",
+        " uncommitted ",
         "acknowledged orders",
     ] {
         ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
@@ -66,22 +68,54 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     stocks_are_untouched(&cluster)
 }
 
-/// `script` gives the tour a terminal, so that it asks its user.
+#[tokio::test]
+async fn every_page_of_the_tour_fits_a_terminal_of_80_by_24() -> Result<()> {
+    const QUESTION: &str = "Press Enter";
+    let cluster = Local::start()?;
+    let mut tour = in_terminal(&bazaar(&cluster, &["tour"]))?;
+    let mut keyboard = tour.child.stdin.take().context("the tour has no standard input")?;
+    let mut answered = 0;
+    while tour.child.try_wait()?.is_none() {
+        if tour.output("out").matches(QUESTION).count() > answered {
+            keyboard.write_all(b"\n")?;
+            answered += 1;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let Finished { status, out, .. } = tour.finish()?;
+    ensure!(status.success() && out.contains("== What to try next"), "{status}\n{out}");
+    for page in out.split(QUESTION) {
+        // The first line is the rest of the last question.
+        let lines: Vec<&str> = page.lines().skip(1).collect();
+        let rows: usize = lines.iter().map(|line| line.len().div_ceil(80).max(1)).sum();
+        // A command is not broken, so that it can be copied. Here it has the long paths of the test.
+        ensure!(lines.iter().all(|line| line.len() <= 80 || line.contains(" --config ")), "too wide:\n{page}");
+        ensure!(rows <= 24, "{rows} rows:\n{page}");
+    }
+    Ok(())
+}
+
+/// Starts a command with a terminal, so that it asks its user.
+fn in_terminal(command: &Command) -> Result<Running> {
+    let words = [command.get_program()].into_iter().chain(command.get_args());
+    let line: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--return", "--flush", "--command", &line.join(" "), "/dev/null"]).env("NO_COLOR", "1");
+    Running::start_with(&mut script, Stdio::piped())
+}
+
 #[tokio::test]
 async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let skipped = cluster.run_bazaar("skipped", &["tour", "--yes"]).await?;
     ensure!(skipped.contains("== 3 to 6 of 7: skipped") && !skipped.contains("FAIL"), "{skipped}");
 
-    let program = binary("bazaar");
-    let config = cluster.config();
-    let line = format!("'{}' tour --url {} --config '{}'", program.display(), cluster.url(), config.display());
-    let mut script = Command::new("script");
-    script.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]).current_dir(cluster.folder());
-    let mut tour = Running::start_with(&mut script, Stdio::piped())?;
+    let mut command = Command::new(binary("bazaar"));
+    command.args(["tour", "--url", &cluster.url(), "--config"]).arg(cluster.config());
+    let mut tour = in_terminal(&command)?;
     let mut terminal = tour.child.stdin.take().context("the tour has no standard input")?;
-    // Enter, before each chapter except the one that needs a local cluster.
-    terminal.write_all(&[b'\n'; 6])?;
+    // Enter, more often than the tour has pages.
+    terminal.write_all(&[b'\n'; 50])?;
     let mut done = 0;
     while tour.child.try_wait()?.is_none() {
         let output = tour.output("out");
@@ -145,6 +179,10 @@ fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
         ensure!(report["rounds"].as_array().is_some_and(|rounds| rounds.len() == 1), "{report}");
         let round = &report["rounds"][0];
         ensure!(report["ok"] == true && (round["victim"] == round["leader"]) == (victim != "follower"), "{report}");
+        let parts = ["detect_ms", "elect_ms", "first_commit_ms", "re_route_ms"].map(|part| round[part].as_f64());
+        let sum: Option<f64> = parts.into_iter().sum();
+        let is_whole = sum.zip(round["total_ms"].as_f64()).is_some_and(|(sum, total)| (sum - total).abs() < 0.01);
+        ensure!(is_whole == (round["successor"] != round["leader"]), "{round}");
     }
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)

@@ -208,7 +208,7 @@ async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> R
     wait_for_buttons(page, "#orders", "return").await?;
     page.click(CLUSTER_VIEW).await?;
     // The return is the newest entry.
-    page.click(".newest a.cell[tabindex='0']").await?;
+    page.click("#log a.cell[tabindex='0']").await?;
     page.wait_for_text("#entry", "hidden").await?;
     ensure!(page.eval("document.body.innerHTML.includes('bob')").await? == false, "the page names another account");
     fixture.check_console().await

@@ -1,18 +1,9 @@
 //! The dashboard `/ui` in a real browser.
 
-use std::{env, fs, path::PathBuf, process::Command};
+use std::{env, fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{
-    Cluster, Name,
-    cluster::REPLICAS,
-    command::Running,
-    process::{binary, send_signal},
-    project,
-    tokens::tokens_file,
-    wait_until,
-};
-use bazaar_protocol::status::events::EventDetails;
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, project, tokens::tokens_file};
 use tempfile::TempDir;
 
 use crate::{browser::Browser, commands::local_cluster::Local};
@@ -22,12 +13,17 @@ const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
 pub(super) const CLUSTER_VIEW: &str = "#views a[href$=cluster]";
 pub(super) const WIDE: u64 = 1_366;
 pub(super) const NARROW: u64 = 400;
+/// The width at which the README shows the dashboard.
+const README_WIDTH: u64 = 1_000;
 const ENTER: &str = "\u{e007}";
+const ESCAPE: &str = "\u{e00c}";
+const LEFT: &str = "\u{e012}";
+const RIGHT: &str = "\u{e014}";
 const PARTS: [&str; 7] = [
     "#banner .sentence",
     "#events p",
     "#log .lane a.cell",
-    "#cluster .node.leader",
+    "#part-cluster .node.leader",
     "#failovers p",
     "#replicas tbody tr",
     "#traffic .chart svg",
@@ -77,23 +73,40 @@ impl Fixture {
         page.wait_for("the banner reports a problem", "!!document.querySelector('#banner.degraded')").await?;
         let named = format!("document.querySelector('.sentence').innerText.includes('replica {lost} is down')");
         page.wait_for("the banner names the replica", &named).await?;
-        let gone = format!("document.querySelector('#node-replica-{lost}').classList.contains('down')");
+        let gone = format!("document.querySelector('#part-cluster [data-node=\"{lost}\"]').classList.contains('down')");
         page.wait_for("the diagram marks the replica as down", &gone).await?;
         let old = format!("document.querySelector('.lane[data-replica=\"{lost}\"]').classList.contains('stale')");
         page.wait_for("the log of the replica is marked as outdated", &old).await?;
         let first = "document.querySelector('#failovers .failover').innerText";
-        for part in [
-            "interrupted for",
-            "failover started",
-            "voted for",
-            "was elected",
-            "first commit",
-            "answered by the new leader",
-        ] {
+        let cause = format!("replica {lost}, has exited");
+        for part in ["Trades waited", &cause, "voted for", "was elected", "found the new leader", "its first trade"] {
             page.wait_for(&format!("the failover shows '{part}'"), &format!("{first}.includes('{part}')")).await?;
         }
-        let cause = format!("{first}.includes('replica {lost}, has exited')");
-        page.wait_for("the failover shows its cause", &cause).await
+        Ok(())
+    }
+
+    /// Steps through the newest failover, in which the leader `lost` was killed, with the keyboard.
+    async fn replay(&self, lost: u64) -> Result<()> {
+        const CURRENT: &str = ".step[aria-current]";
+        let page = &self.browser;
+        page.send_keys("div.failover .step", ENTER).await?;
+        page.wait_for_text("#replay", "Replay: step 1 of").await?;
+        page.wait_for_text(&format!("#replay [data-node='{lost}']"), "leader, term").await?;
+        ensure!(page.eval("getComputedStyle(document.querySelector('#part-cluster')).visibility").await? == "hidden");
+        let mut pictures = String::new();
+        let steps = page.eval("document.querySelectorAll('div.failover .step').length").await?;
+        for number in 2..=steps.as_u64().context("no steps")? {
+            page.send_keys(CURRENT, RIGHT).await?;
+            page.wait_for_text("#replay", &format!("step {number} of")).await?;
+            pictures += &page.eval("document.querySelector('#replay').textContent").await?.to_string();
+        }
+        for drawn in ["has exited", "candidate, term", "vote for me?", "yes"] {
+            ensure!(pictures.contains(drawn), "no picture has '{drawn}': {pictures}");
+        }
+        page.click("#replay-play").await?;
+        page.wait_for_text("#replay", "step 2 of").await?;
+        page.send_keys(CURRENT, ESCAPE).await?;
+        page.wait_for("the picture is live again", "document.querySelector('#replay').hidden").await
     }
 }
 
@@ -135,15 +148,15 @@ async fn the_page_shows_a_failover_and_survives_a_restart_of_the_frontend() -> R
     // Detects a reload: the page must keep working without one.
     fixture.browser.eval("window.isTheSame = true").await?;
 
-    // The page shows two windows of 10 entries of each log.
+    // The page shows 21 entries of each log.
     for number in 0..20 {
         buy(&fixture.cluster, &format!("before-{number}")).await?;
     }
-    // Not all 60, since a follower may be one entry behind.
-    let full = "document.querySelectorAll('#log .lane a.cell').length >= 50";
+    let full = "document.querySelectorAll('#log .lane a.cell').length === 63";
     fixture.browser.wait_for("the logs are full", full).await?;
     let lost = kill_leader_during_a_trade(&mut fixture.cluster).await?;
     fixture.wait_failover_shown(lost).await?;
+    fixture.replay(lost).await?;
 
     fixture.cluster.restart(Name::Replica(lost)).await?;
     fixture.cluster.check(None).await?;
@@ -184,14 +197,14 @@ async fn log_entries_are_decoded_by_keyboard_and_mouse() -> Result<()> {
         .await?
         .1;
     let index = index["data"]["log"]["last"].as_u64().context("the log is empty")?;
-    let cell = |replica: u64, index: u64| format!(".newest a[href='/ui/log/{replica}/{index}']");
+    let cell = |replica: u64, index: u64| format!("#log a[href='/ui/log/{replica}/{index}']");
     for replica in REPLICAS {
         let arrived = format!("document.querySelector({:?}).classList.contains('committed')", cell(replica, index));
         page.wait_for("the trade is in the logs of all three replicas", &arrived).await?;
     }
     page.send_keys(&cell(1, index), ENTER).await?;
     page.wait_for_text("#entry", "buy 3 S1").await?;
-    page.send_keys(&cell(1, index), "\u{e012}").await?;
+    page.send_keys(&cell(1, index), LEFT).await?;
     let before = format!("document.activeElement.matches({:?})", cell(1, index - 1));
     page.wait_for("the arrow key selects the previous entry", &before).await?;
     page.click(&cell(2, 0)).await?;
@@ -361,86 +374,66 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
         page.screenshot(WIDE, &folder.join("market.png")).await?;
         page.click(CLUSTER_VIEW).await?;
     }
-    let mut workload = Command::new(binary("bazaar"));
-    workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "1", "--url"]);
-    let workload = Running::start(workload.arg(local.prepared.url()))?;
-    let seconds = if screenshots.is_some() { 50 } else { 1 };
-    let points =
-        format!("document.querySelector('.chart polyline').getAttribute('points').split(' ').length > {seconds}");
-    page.wait_for("the chart shows the traffic", &points).await?;
-
-    let id = page.eval("document.querySelector('.node.leader').id").await?;
-    let node = format!("#{}", id.as_str().context("the leader has no id")?);
     let offers = async |node: &str, verbs: &str| {
-        let buttons = format!("[...document.querySelectorAll('#part-cluster:not([aria-disabled]) {node} button')]");
-        page.wait_for(verbs, &format!("{buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'")).await
+        let buttons = format!("[...document.querySelectorAll({:?})]", format!("{node} button"));
+        let is_idle = "!document.querySelector('#part-cluster').ariaDisabled";
+        let shown = format!("{is_idle} && {buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'");
+        page.wait_for(verbs, &shown).await
     };
-    let isolate = format!("{node} [data-verb=isolate]");
-    strand_a_trade(&local.prepared, &workload, page.send_keys(&isolate, ENTER)).await?;
+    let leader = async || {
+        page.wait_for("a replica leads", "!!document.querySelector('#part-cluster .leader')").await?;
+        let id = page.eval("document.querySelector('#part-cluster .leader').dataset.node").await?;
+        anyhow::Ok(format!("#part-cluster [data-node={id}]"))
+    };
+    page.click("#slow-trades").await?;
+    page.wait_for("the page trades", "document.querySelectorAll('#log .lane a.cell').length === 63").await?;
+
+    let node = leader().await?;
+    page.send_keys(&format!("{node} [data-verb=isolate]"), ENTER).await?;
     offers(&node, "kill pause restart heal").await?;
     page.wait_for("the old leader's entry conflicts", "!!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for_text(&node, "no majority").await?;
     page.wait_for_text("#failovers", "Orders lost: 0").await?;
+    let bottom = "document.querySelector('#log').getBoundingClientRect().bottom";
+    ensure!(page.eval(&format!("scrollY === 0 && {bottom} <= innerHeight")).await? == true, "it needs scrolling");
     if let Some(folder) = &screenshots {
-        page.screenshot(WIDE, &folder.join("cluster.png")).await?;
+        page.set_appearance(README_WIDTH, "light").await?;
+        page.screenshot_of("#cluster", "#log", &folder.join("cluster.png")).await?;
+        page.set_appearance(WIDE, "light").await?;
     }
     page.click("#hold").await?;
+    page.click("#log .cell.conflicting").await?;
+    page.wait_for_text("#entry", "does not know it to be committed").await?;
     page.send_keys(&format!("{node} [data-verb=heal]"), ENTER).await?;
     page.wait_for_text("#failovers", "from its log").await?;
     ensure!(page.eval("!!document.querySelector('#log .cell.conflicting')").await? == true, "the logs have moved");
     page.click("#hold").await?;
     page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for_text("#entry", "This has overwritten the entry of term").await?;
 
-    let id = page.eval("document.querySelector('.node.leader').id").await?;
-    let node = format!("#{}", id.as_str().context("the leader has no id")?);
+    let node = leader().await?;
     offers(&node, "kill pause restart isolate").await?;
     page.send_keys(&format!("{node} [data-verb=kill]"), ENTER).await?;
-    page.wait_for("the replica is down", &format!("document.querySelector('{node}').classList.contains('down')"))
-        .await?;
-    page.wait_for("another replica leads", "!!document.querySelector('.node.leader')").await?;
-    let lost = "document.querySelector('#failovers').innerText.includes('Orders lost: 0')";
-    page.wait_for("the failover is shown", lost).await?;
+    page.wait_for_text(&node, "down").await?;
+    page.wait_for_text("div.failover", "has exited").await?;
+    page.wait_for_text("div.failover", "Orders lost: 0").await?;
+    page.wait_for("the rest of its log is unknown", "!!document.querySelector('.lane.stale .unknown')").await?;
     offers(&node, "restart").await?;
     page.click(&format!("{node} [data-verb=restart]")).await?;
-    page.wait_for("the replica is back", &format!("document.querySelector('{node}').classList.contains('follower')"))
-        .await?;
-    for (node, running) in [(node.as_str(), "kill pause restart isolate"), ("#node-catalog", "kill pause restart")] {
+    page.wait_for_text(&node, "follower").await?;
+    let catalog = "#part-cluster [data-node=catalog]";
+    for (node, running) in [(node.as_str(), "kill pause restart isolate"), (catalog, "kill pause restart")] {
         offers(node, running).await?;
         page.click(&format!("{node} [data-verb=pause]")).await?;
         offers(node, "kill resume restart").await?;
+        page.wait_for_text(node, "paused").await?;
+        page.wait_for_text(".sentence", "paused").await?;
         page.click(&format!("{node} [data-verb=resume]")).await?;
         offers(node, running).await?;
     }
     let errors = page.console_errors().await?;
     ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
     Ok(())
-}
-
-/// Cuts the leader off with `isolate`, and makes sure that a trade reaches its log only after that.
-///
-/// A running workload is not enough. If the followers have received the last entry before the cut, they commit it, and
-/// the clients that wait for it send nothing that could conflict.
-async fn strand_a_trade(
-    cluster: &Cluster,
-    workload: &Running,
-    isolate: impl Future<Output = Result<()>>,
-) -> Result<()> {
-    let (_, known) = cluster.get(&format!("{}/leader", cluster.url())).await?;
-    let leader = known["data"]["leader"].as_u64().context("the frontend knows no leader")?;
-    let trade = async |key| {
-        // The frontend can give up before the election is over.
-        let answer = async || cluster.trade(key, "GameStart", "buy", 1).await.ok().filter(|(status, _)| *status == 200);
-        wait_until("the trade is answered", answer).await
-    };
-    send_signal(workload.child.id(), "STOP")?;
-    // Trades are answered in order, so none of the workload is in flight after this one.
-    trade("before-the-cut").await?;
-    let after_the_cut = async {
-        let is_isolated = async || cluster.events(leader).await.ok()?.contains(&EventDetails::Isolated).then_some(());
-        wait_until("the leader is isolated", is_isolated).await?;
-        send_signal(workload.child.id(), "CONT")?;
-        trade("after-the-cut").await
-    };
-    tokio::try_join!(isolate, after_the_cut).map(drop)
 }
 
 /// Fills every panel of the market, for its screenshot.

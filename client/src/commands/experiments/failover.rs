@@ -1,17 +1,17 @@
 //! `bazaar failover`: takes replicas out of service under load, measures what clients notice, and verifies all data.
 //!
 //! The command runs in *rounds*. In each round, clients trade without retries while one replica, the *victim*, fails
-//! and returns. The result of a round is the longest pause between two acknowledged trades during the fault. The events
-//! of the new leader tell which part of that pause each step of the failover took.
+//! and returns. The result of a round is the pause between two acknowledged trades that contains the election. The
+//! events of the replicas tell which part of that pause each step of the failover took. If there was no election, the
+//! result is the longest pause during the fault.
 
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
     ReplicaId,
-    api::Role,
     status::{
-        failover::{Gap, Milestones, UnixMs, split},
+        failover::{Failover, Gap, UnixMs},
         summary::Spread,
     },
 };
@@ -23,7 +23,10 @@ use tokio::time::sleep;
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
-    api::admin::{Replica, wait_healthy},
+    api::{
+        admin::{Replica, wait_healthy},
+        election::{self, Aftermath},
+    },
     commands::operations::check,
     context::Context,
     load::{
@@ -85,13 +88,12 @@ The cluster must have been started with 'bazaar cluster start'. Clients look up 
 retries. The victim is restored in each round, and also after Ctrl-C. The exit code is 0 only if no request failed, no
 order was lost, and all copies of the data agree.
 
-TOTAL MS is the longest time without an answered trade. The columns after it show its parts, in milliseconds:
+TOTAL MS is the time without an answered trade around the election. The columns after it show its parts, in milliseconds:
   DETECT        until a replica notices that the leader is gone, and starts an election
   ELECT         until that replica is elected
   FIRST COMMIT  until the new leader has committed its first log entry, and accepts trades
   RE-ROUTE      until the frontend has found the new leader, and a trade is answered
-A '-' means that the events of the new leader do not show this part. This is normal for followers, --how stop and
---how transfer.";
+If the leader does not change, TOTAL MS is the longest pause during the fault, and its parts are '-'.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -128,9 +130,13 @@ struct Round {
     leader: ReplicaId,
     /// The leader during the fault. If the victim was a follower, this is normally the same replica as before.
     successor: ReplicaId,
-    /// The longest pause between two acknowledged trades during the fault, and its parts.
+    /// The pause that the fault has caused, and its parts.
     #[serde(flatten)]
     gap: Gap,
+    /// The steps of the election, if there was one.
+    steps: Vec<election::Line>,
+    /// The longest pause while the victim was out of service. It can have another cause, such as a slow disk.
+    longest_pause_ms: f64,
     /// When the fault began and when the restore of the victim began, in seconds since the start of the round.
     down_s: (f64, f64),
     /// The number of seconds from the fault until the cluster was healthy again.
@@ -156,7 +162,7 @@ struct FailoverReport {
 }
 
 impl Round {
-    /// The row of this round in the table of results. A step of the failover whose time is unknown appears as `-`.
+    /// The row of this round in the table of results. Without an election, the parts of the pause are `-`.
     fn row(&self) -> ResultRow {
         let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
         ResultRow::default()
@@ -209,7 +215,17 @@ impl FailoverReport {
 
 impl Report for FailoverReport {
     fn to_text(&self, colour: bool) -> String {
-        let rounds = results_table(self.rounds.iter().map(Round::row), colour);
+        let mut rounds = results_table(self.rounds.iter().map(Round::row), colour);
+        let elections = (1..).zip(&self.rounds).filter(|(_, round)| !round.steps.is_empty());
+        for (number, round) in elections.clone().filter(|(_, round)| round.longest_pause_ms > round.gap.total_ms) {
+            let longest = round.longest_pause_ms;
+            rounds += &format!("\nround {number} had a longer pause of {longest:.1} ms, which was not the failover");
+        }
+        let slowest = elections.max_by(|(_, one), (_, other)| one.gap.total_ms.total_cmp(&other.gap.total_ms));
+        if let Some((number, round)) = slowest {
+            let steps = election::text(&round.steps);
+            rounds += &format!("\n\nthe slowest failover, in round {number}, counted from the fault:\n{steps}");
+        }
         let mut checks = self.comparison.to_text(colour);
         for complaint in self.rounds.iter().flat_map(|round| &round.clients.complaints) {
             checks += &format!("\n! {complaint}");
@@ -298,13 +314,12 @@ impl Experiment<'_> {
         let start = load.now_ms();
         load.wait_for_trades(1).await?;
         sleep(HEALTHY_TIME).await;
-        let fault_at = load.now_ms();
-        self.inject(victim).await?;
+        let fault_at = self.inject(victim).await?;
         sleep(DOWNTIME).await;
         // Wait until trades have resumed without the victim, because a pause can be measured only when it has ended.
         load.wait_for_trades(1).await?;
         let fault = fault_at..=load.now_ms();
-        let (successor, milestones) = self.milestones(victim.id, fault_at).await?;
+        let failover = self.failover(victim.id, fault_at).await?;
 
         // The clients keep running, because the victim must also catch up under load.
         let seconds = |time: UnixMs| (time - start).round() / 1_000.0;
@@ -314,16 +329,25 @@ impl Experiment<'_> {
         let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
         sleep(HEALTHY_TIME).await;
         let clients = load.stop().await?;
-        let pause = clients.longest_pause(fault).expect("trades were acknowledged before and during the fault");
-        let failed = clients.failed();
+        let (begin, end) = clients.longest_pause(fault).context("no trade was acknowledged during the fault")?;
+        let longest_pause_ms = end - begin;
+        let gap = match &failover {
+            Some(failover) => {
+                let pause = clients.longest_pause(failover.election());
+                failover.split(pause.context("no trade was acknowledged after the election")?)
+            }
+            None => Gap { total_ms: longest_pause_ms, ..Gap::default() },
+        };
         Ok(Round {
             victim: victim.id,
             leader,
-            successor,
-            gap: split(pause, milestones),
+            successor: failover.as_ref().map_or(leader, |failover| failover.leader),
+            gap,
+            steps: failover.map(|failover| election::lines(&failover, fault_at)).unwrap_or_default(),
+            longest_pause_ms,
             down_s,
             away_s,
-            failed,
+            failed: clients.failed(),
             clients,
         })
     }
@@ -339,8 +363,8 @@ impl Experiment<'_> {
         candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower")
     }
 
-    /// Takes the victim out of service in the way that `--how` selects.
-    async fn inject(&self, victim: &Replica) -> Result<()> {
+    /// Takes the victim out of service in the way that `--how` selects. Returns the time of the fault.
+    async fn inject(&self, victim: &Replica) -> Result<UnixMs> {
         let fault = match self.args.how {
             How::Kill => Verb::Kill,
             How::Pause => Verb::Pause,
@@ -349,24 +373,25 @@ impl Experiment<'_> {
             How::Transfer => {
                 let others = self.replicas.iter().map(|replica| replica.id).filter(|id| *id != victim.id);
                 let target = others.max().expect("there is a follower");
-                return victim.transfer(target).await.context("cannot transfer the leadership");
+                let at = election::now();
+                victim.transfer(target).await.context("cannot transfer the leadership")?;
+                return Ok(at);
             }
         };
-        self.guard.inject(victim.id, fault).await.map(drop)
+        Ok(self.guard.inject(victim.id, fault).await?.at)
     }
 
-    /// Finds the leader during the fault, which is any replica other than `victim` that reports the role of leader.
-    /// Returns the leader's id and its milestones: the times at which it noticed the failure, was elected, and first
-    /// committed. These times come from the leader's Raft events after `since`. Fails if there is no such leader.
-    async fn milestones(&self, victim: ReplicaId, since: UnixMs) -> Result<(ReplicaId, Milestones)> {
-        for replica in self.replicas.iter().filter(|replica| replica.id != victim) {
-            let Ok(health) = replica.health().await else { continue };
-            if health.role != Role::Leader {
-                continue;
+    /// Returns the failover that followed the fault of `victim` at the time `since`, or `None` if the leader has stayed.
+    async fn failover(&self, victim: ReplicaId, since: UnixMs) -> Result<Option<Failover>> {
+        // After a transfer, the victim still runs, and knows why there was an election.
+        let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
+        let witnesses: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
+        match election::aftermath(&witnesses, self.replicas.len(), since).await {
+            Aftermath::SameLeader => Ok(None),
+            Aftermath::Failover(failover) => Ok(Some(failover)),
+            Aftermath::NoMajority { .. } | Aftermath::NoLeader => {
+                bail!("there is no new leader; see {}", advice::quoted("status"))
             }
-            let raft = replica.raft().await.context("cannot read the events of the new leader")?;
-            return Ok((replica.id, Milestones::since(since, &raft.events)));
         }
-        bail!("there is no new leader after {} s; see {}", DOWNTIME.as_secs(), advice::quoted("status"))
     }
 }

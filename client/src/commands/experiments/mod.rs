@@ -41,7 +41,7 @@
 //!   stop the clients, which verify their orders  load/trader.rs
 //!   compare all copies of the data               operations/check
 //!   remove demo-3fa91c                           stocks.rs
-//!   print the longest pause between two trades   failover.rs
+//!   print the pause that contains the election   failover.rs
 //! ```
 //!
 //! # Where to begin

@@ -48,7 +48,7 @@ impl Change {
         tokio::select! {
             biased;
             response = printer.wait_for(&awaited, request) => response.map_err(Into::into).map_err(|failure| self.failed(&failure, &explain(url, &failure))),
-            _ = signals.next() => Err(self.error(Exit::Interrupted, "outcome unknown (interrupted)")),
+            _ = signals.next() => Err(self.error(Exit::Interrupted, "outcome unknown: interrupted")),
         }
     }
 
@@ -91,10 +91,12 @@ impl Change {
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }
         let what = match failure {
-            Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => "outcome unknown".to_owned(),
-            // The usual explanations of these failures advise trying again, which is unsafe without the key.
-            Failure::Broken(_) | Failure::Foreign { .. } => format!("outcome unknown ({failure})"),
-            _ => format!("outcome unknown ({explanation})"),
+            // The usual explanations of these failures give advice, such as trying again, which is unsafe without the
+            // key.
+            Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => error.reason().to_owned(),
+            Failure::Api(error) => format!("outcome unknown: {}", error.reason()),
+            Failure::Broken(_) | Failure::Foreign { .. } | Failure::Timeout => format!("outcome unknown: {failure}"),
+            Failure::Refused | Failure::Untrusted(_) => format!("outcome unknown ({explanation})"),
         };
         let mut error = self.error(Exit::Unknown, &what);
         error.kind = failure.kind();

@@ -53,6 +53,10 @@ pub enum EventDetails {
     Elected,
     /// The new leader has applied an entry of its own term, and accepts trades.
     Ready,
+    /// The leader cannot commit, because no majority stores its entries.
+    QuorumLost,
+    /// The leader can commit again.
+    QuorumBack,
     /// The replica is no longer the leader.
     SteppedDown { successor: Option<u64> },
     /// The replica follows another leader, or none.
@@ -139,21 +143,6 @@ impl RaftEvent {
     pub fn is_election(&self) -> bool {
         self.details == EventDetails::Elected
     }
-
-    /// Whether the replica stood for election, for whatever reason.
-    pub fn is_candidacy(&self) -> bool {
-        matches!(self.details, EventDetails::StoodForElection | EventDetails::LeaderLost { .. })
-    }
-
-    /// Whether the replica, as a new leader, began to accept trades.
-    pub fn is_readiness(&self) -> bool {
-        self.details == EventDetails::Ready
-    }
-
-    /// Whether the event explains why another replica becomes the leader.
-    pub fn is_cause(&self) -> bool {
-        matches!(self.details, EventDetails::LeaderLost { .. } | EventDetails::Transferring { .. })
-    }
 }
 
 impl EventDetails {
@@ -165,7 +154,7 @@ impl EventDetails {
             Self::Voted { .. } | Self::VoteRefused { .. } => "vote",
             Self::Truncated { .. } => "log",
             Self::SteppedDown { .. } => "step_down",
-            Self::LeaderChanged { .. } | Self::NoLeader { .. } => "leader",
+            Self::LeaderChanged { .. } | Self::NoLeader { .. } | Self::QuorumLost | Self::QuorumBack => "leader",
             Self::Transferring { .. } | Self::TransferFailed { .. } => "transfer",
             Self::Snapshot { .. }
             | Self::SnapshotSent { .. }
@@ -220,6 +209,8 @@ impl fmt::Display for EventDetails {
             Self::Healed => write!(f, "is no longer cut off"),
             Self::Elected => write!(f, "elected leader"),
             Self::Ready => write!(f, "accepts trades"),
+            Self::QuorumLost => write!(f, "has lost its majority, and cannot commit"),
+            Self::QuorumBack => write!(f, "has a majority again"),
             Self::SteppedDown { successor: Some(id) } => write!(f, "stepped down; replica {id} is the new leader"),
             Self::SteppedDown { successor: None } => write!(f, "stepped down; no new leader yet"),
             Self::LeaderChanged { leader: Some(id) } => write!(f, "follows replica {id}"),

@@ -121,7 +121,7 @@ mod tests {
                 ..Health::new(id, if id == 3 { Role::Leader } else { Role::Follower })
             };
             change(&mut health);
-            ReplicaReport { id, health: Ok(health), is_denied: false, leads_for: None }
+            ReplicaReport { id, health: Ok(health), leads_for: None }
         });
         reports.collect()
     }

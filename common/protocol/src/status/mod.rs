@@ -10,8 +10,8 @@
 //!   frontends in the reports of the replicas and the catalog.
 //! - [`raft_view`] is the Raft state and the log of one replica. It also compares the logs of several replicas, to tell
 //!   whether an entry is committed.
-//! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] uses the events to divide
-//!   an interruption into steps, and [`summary`] condenses repeated measurements.
+//! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] combines them into
+//!   the account of an election, and [`summary`] condenses repeated measurements.
 //!
 //! # Invariants
 //!
@@ -24,7 +24,7 @@
 //! ```text
 //! health, at once      Unavailable: no leader: 2 voting replicas reachable; replica 3 is down (refused), ...
 //! events of replica 2  LeaderLost at 20 ms, Elected at 25 ms, Ready at 28 ms
-//! failover             detect 20 ms, elect 5 ms, first commit 3 ms, and the rest until a trade is answered
+//! failover             replica 2 noticed, asked for votes, got that of replica 1, and leads term 8
 //! health, afterwards   Degraded: replica 2 leads term 8; cannot lose another replica; replica 3 is down (refused)
 //! ```
 //!

@@ -14,17 +14,18 @@ use crate::{
 /// The Raft state of one replica, as the replica itself knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftView {
-    /// The newest events, oldest first.
-    // First, so that they do not push the rest out of a terminal.
-    pub events: Vec<RaftEvent>,
+    pub role: Role,
+    pub term: u64,
+    #[schema(value_type = Option<u64>, required, minimum = 1)]
+    pub leader: Option<ReplicaId>,
+    /// On a leader that has lost its majority, and on a follower or candidate without a leader: why nothing is
+    /// committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     pub cluster_id: String,
-    pub role: Role,
-    pub term: u64,
     pub vote: VoteView,
-    #[schema(value_type = Option<u64>, required, minimum = 1)]
-    pub leader: Option<ReplicaId>,
     pub log: LogView,
     /// The last log entry that the newest snapshot covers.
     #[schema(required)]
@@ -48,6 +49,8 @@ pub struct RaftView {
     pub disk: DiskView,
     /// The digest over all orders.
     pub digest: DigestView,
+    /// The newest events, oldest first.
+    pub events: Vec<RaftEvent>,
 }
 
 /// The replica's vote in its term.

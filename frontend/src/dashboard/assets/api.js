@@ -62,7 +62,7 @@ let isWaiting = false;
 let onDecided;
 
 // Browsers offer randomUUID only on pages with TLS.
-const newKey = () => [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+export const newKey = () => [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 
 // The statuses with which a leader rejects an operation.
 const REJECTIONS = [403, 404, 409, 412, 422];

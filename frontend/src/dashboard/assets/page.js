@@ -1,7 +1,7 @@
 // The entry point: signs in, switches between the views, and updates the view Cluster from server-sent events.
 
-import { call, identify, may, request, sender, serverTimeMs } from "./api.js";
-import { byId, show } from "./dom.js";
+import { call, identify, may, newKey, request, sender, serverTimeMs } from "./api.js";
+import { byId, html, show } from "./dom.js";
 import { resetMarket, startMarket } from "./market.js";
 
 // Returns whether to try without a token, because reading may need none.
@@ -62,6 +62,8 @@ function showPart(name, markup) {
   if (name === "log" && isHeld()) withheldLog = markup;
   // During an upgrade, an older frontend can send parts that this page does not have.
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
+  if (name === "log" && !isHeld()) refreshEntry();
+  if (name === "failovers") showReplay();
 }
 
 function toggleHold() {
@@ -125,10 +127,25 @@ function showConnection() {
 
 // --- Log entries are shown below the log instead of on their own page. ---
 
-async function showEntry(link) {
-  const response = await request(link.href);
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  byId("entry").replaceChildren(page.querySelector("article") ?? "Cannot load this entry.");
+// The address of the selected entry, and the term in which it was first seen.
+let selected;
+
+async function showEntry(wanted) {
+  selected = wanted;
+  const response = await request(wanted.href).catch(() => undefined);
+  const page = new DOMParser().parseFromString((await response?.text()) ?? "", "text/html");
+  if (selected !== wanted) return;
+  const article = page.querySelector("article");
+  const term = article?.dataset.term;
+  wanted.term ??= term;
+  wanted.isCommitted = article?.hasAttribute("data-committed");
+  if (term && term !== wanted.term) article.append(`This has overwritten the entry of term ${wanted.term} that you selected.`);
+  show(byId("entry"), { markup: article?.outerHTML ?? "Cannot load this entry." });
+}
+
+// Only a committed entry never changes.
+function refreshEntry() {
+  if (selected && !selected.isCommitted) showEntry(selected);
 }
 
 function moveSelection(event) {
@@ -136,10 +153,136 @@ function moveSelection(event) {
   const cell = next && event.target.closest("a.cell");
   if (!cell) return;
   event.preventDefault();
-  cell.parentElement[next]?.querySelector("a")?.focus();
+  // Skip the gap, and the columns that a narrow screen hides.
+  let column = cell.parentElement[next];
+  while (column && !column.querySelector("a")?.checkVisibility()) column = column[next];
+  column?.querySelector("a").focus();
+}
+
+// --- The replay. Each step of a failover comes with its picture, which takes the place of the live one. ---
+
+const STEP_MS = 3000;
+
+// The key of the failover that is replayed, and the number of the step that is shown, from 0. Undefined while live.
+let replay;
+let player;
+
+const stepsOf = (key) => [...document.querySelectorAll(key ? `.failover[data-key="${key}"] .step` : "div.failover .step")];
+
+// This runs after each update of the list too, which removes what is set here.
+function showReplay() {
+  const steps = stepsOf(replay?.key);
+  const step = steps[replay?.number];
+  if (!step) replay = undefined;
+  if (!step || replay.number === steps.length - 1) player = clearInterval(player);
+  for (const other of document.querySelectorAll(".step")) other.ariaCurrent = other === step ? "step" : null;
+  // The Tab key stops once in each list, and the arrow keys move within it.
+  for (const list of document.querySelectorAll(".steps")) {
+    const stop = list.querySelector("[aria-current]") ?? list.querySelector(".step");
+    for (const other of list.querySelectorAll(".step")) other.tabIndex = other === stop ? 0 : -1;
+  }
+  byId("replay-controls").hidden = stepsOf().length === 0;
+  byId("replay-play").textContent = player ? "Pause" : step ? "Play" : "Replay";
+  byId("cluster-view").classList.toggle("replaying", Boolean(step));
+  byId("replay").hidden = !step;
+  const frame = step?.nextElementSibling;
+  show(byId("replay-caption"), html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`);
+  if (!step) return;
+  const [badge, picture] = byId("replay").children;
+  badge.textContent = `Replay: step ${replay.number + 1} of ${steps.length}`;
+  show(picture, { markup: frame.innerHTML });
+}
+
+function goToStep(key, number) {
+  const steps = stepsOf(key);
+  if (steps.length === 0) return;
+  replay = { key: steps[0].closest(".failover").dataset.key, number: Math.max(0, Math.min(number, steps.length - 1)) };
+  showReplay();
+  // Scroll only the list, so that the picture stays where it is.
+  const [list, step] = [byId("part-failovers"), steps[replay.number]];
+  const [outer, inner] = [list.getBoundingClientRect(), step.getBoundingClientRect()];
+  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - outer.top);
+  if (document.activeElement.matches(".step")) step.focus({ preventScroll: true });
+}
+
+const advance = (steps) => goToStep(replay?.key, (replay?.number ?? -1) + steps);
+
+function stepByHand(steps) {
+  player = clearInterval(player);
+  advance(steps);
+}
+
+function selectStep(step) {
+  const { key } = step.closest(".failover").dataset;
+  player = clearInterval(player);
+  goToStep(key, stepsOf(key).indexOf(step));
+}
+
+function togglePlay() {
+  if (player) return stepByHand(0);
+  const isAtEnd = !replay || replay.number === stepsOf(replay.key).length - 1;
+  player = setInterval(() => advance(1), STEP_MS);
+  goToStep(replay?.key, isAtEnd ? 0 : replay.number);
+}
+
+function endReplay() {
+  replay = undefined;
+  showReplay();
+}
+
+function handleReplayKey(event) {
+  if (event.key === "Escape") endReplay();
+  const steps = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[event.key];
+  if (!steps || event.altKey || !event.target.closest("#failovers")) return;
+  event.preventDefault();
+  if (event.target.matches(".step:not([aria-current])")) selectStep(event.target);
+  stepByHand(steps);
 }
 
 // --- The playground. ---
+
+// A leader that is cut off is replaced after 350 ms. At this pace, a trade reaches it before that.
+const TRADE_EVERY_MS = 200;
+const OPEN_TRADES_MAX = 3;
+
+let trader;
+
+// Buys and sells one unit in turn, so that the stock keeps its quantity.
+async function toggleTrading() {
+  const [control, result] = [byId("slow-trades"), byId("slow-trades-result")];
+  clearInterval(trader);
+  result.textContent = "";
+  if (!control.checked) return;
+  const { data, error } = await call("/stocks?limit=1000");
+  const stock = data?.find(({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account);
+  clearInterval(trader);
+  if (!stock) {
+    control.checked = false;
+    result.textContent = error ? "cannot read the stocks" : "no stock can be both bought and sold";
+  }
+  if (!control.checked) return;
+  let sent = 0;
+  let open = 0;
+  trader = setInterval(async () => {
+    if (document.hidden || open === OPEN_TRADES_MAX) return;
+    open += 1;
+    const body = { name: stock.name, type: sent++ % 2 === 0 ? "buy" : "sell", quantity: 1 };
+    const { data, error } = await tradeUntilDecided(body, () => control.checked);
+    open -= 1;
+    if (control.checked) result.textContent = data ? `order ${data.number}: ${body.type} 1 ${body.name}` : error.kind;
+  }, TRADE_EVERY_MS);
+}
+
+// Sends a trade again with the same key until it has a result, or until `isWanted` returns false.
+async function tradeUntilDecided(body, isWanted) {
+  const headers = { "Idempotency-Key": newKey() };
+  for (;;) {
+    const response = await call("/orders", { body, headers });
+    if (response.data || response.error.code < 500 || !isWanted()) return response;
+    byId("slow-trades-result").textContent = "no answer; trying again";
+    await new Promise((done) => setTimeout(done, RECONNECT_AFTER_MS));
+  }
+}
 
 // A restart may take a minute.
 const CONTROL_TIMEOUT_MS = 90_000;
@@ -153,7 +296,8 @@ async function control(verb, name) {
   const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
   const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
   diagram.ariaDisabled = null;
-  output.textContent = error ? error.message : data.output;
+  // The other lines tell of the election, which the page shows itself.
+  output.textContent = error ? error.message : data.output.split("\n")[0];
 }
 
 function handleClick(event) {
@@ -161,9 +305,10 @@ function handleClick(event) {
   if (!target || event.ctrlKey || event.metaKey || event.shiftKey) return;
   const { verb, process } = target.dataset;
   if (verb) control(verb, process);
+  if (target.matches(".step")) selectStep(target);
   if (target.matches("a.cell")) {
     event.preventDefault();
-    showEntry(target);
+    showEntry({ href: target.href });
   }
 }
 
@@ -173,7 +318,13 @@ if (byId("part-state")) {
   document.addEventListener("keydown", moveSelection);
   document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
   window.addEventListener("hashchange", showView);
+  document.addEventListener("keydown", handleReplayKey);
   byId("hold").addEventListener("click", toggleHold);
+  byId("replay-back").addEventListener("click", () => stepByHand(-1));
+  byId("replay-next").addEventListener("click", () => stepByHand(1));
+  byId("replay-play").addEventListener("click", togglePlay);
+  byId("replay-end").addEventListener("click", endReplay);
+  byId("slow-trades")?.addEventListener("change", toggleTrading);
   byId("sign-out").addEventListener("click", () => {
     sessionStorage.removeItem("token");
     location.reload();
@@ -192,6 +343,7 @@ if (byId("part-state")) {
     location.reload();
   });
   showView();
+  showReplay();
   startMarket();
   setInterval(showConnection, 1000);
   follow();

@@ -15,14 +15,14 @@ const CHART_HEIGHT: f64 = 40.0;
 pub(super) fn traffic(view: &View) -> Markup {
     let traffic = &view.traffic;
     html! {
-        p { "All requests that this frontend answers. It records the charts while a dashboard is open." }
-        (chart("Trades per second", &traffic.samples, |sample| sample.trades))
+        p { "The traffic of this frontend. It records the charts while a dashboard is open." }
+        (chart("Trades sent to the leader per second", &traffic.samples, |sample| sample.trades))
         (chart("Lookups per second", &traffic.samples, |sample| sample.lookups))
         table {
-            thead { tr { th scope="col" { "Duration" } th.number scope="col" { "Median" } th.number scope="col" { "99 % within" } } }
+            thead { tr { th scope="col" { "Duration, last second" } th.number scope="col" { "Median" } th.number scope="col" { "99 % within" } } }
             tbody { (durations("Trades", &traffic.trades)) (durations("Lookups", &traffic.lookups)) }
         }
-        @if let Some(share) = traffic.cached { p { "The cache answered " (format!("{:.0}", 100.0 * share)) " % of all lookups." } }
+        @if let Some(share) = traffic.cached { p { "The cache answered " (format!("{:.0}", 100.0 * share)) " % of the lookups since the start." } }
         @if !traffic.errors.is_empty() {
             h3 { "Errors since the start" }
             ul.errors { @for (kind, count) in &traffic.errors { li { code { (kind) } " " (grouped(*count)) } } }

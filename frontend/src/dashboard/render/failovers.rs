@@ -1,98 +1,227 @@
-//! The failovers, step by step.
+//! The failovers, each as a replay: a list of steps, and for each step a picture of the processes at that moment.
+//!
+//! The page's script only chooses which of these pictures is shown. A picture has nothing but what the steps so far have
+//! said, so a process that has recorded nothing appears without a state.
 
-use bazaar_protocol::status::health::counted;
+use bazaar_protocol::{
+    ReplicaId,
+    status::{
+        failover::{Action, Failover, Step},
+        health::counted,
+    },
+};
 use maud::{Markup, html};
 
-use super::text::{clock, ms};
+use super::{
+    picture::{Look, Message, Node, Picture},
+    text::{clock, grouped, ms},
+};
 use crate::dashboard::{
-    history::{Failover, ObservedOutage},
+    history::{ObservedFailover, ObservedOutage},
     model::View,
 };
 
 /// Renders the last failovers: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {
     let Some((newest, older)) = view.failovers.split_first() else {
-        return html! { p { "No failover yet. When the leader fails, another replica takes over, and the steps appear here." } };
+        return html! {
+            p { "No failover yet. When the leader fails, the other replicas elect a new one." }
+            p { "You can then replay that election here, step by step." }
+        };
     };
+    let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
+    let key = |observed: &ObservedFailover| format!("term-{}", observed.failover.term);
     html! {
-        div.failover { div { (title(newest)) } (details(newest)) }
-        @for failover in older {
-            details.failover data-key={ "term-" (failover.term) } { summary { (title(failover)) } (details(failover)) }
+        div.failover data-key=(key(newest)) { p.title { (title(newest)) } (replay(newest, &replicas)) }
+        @for observed in older {
+            details.failover data-key=(key(observed)) { summary { (title(observed)) } (replay(observed, &replicas)) }
         }
     }
 }
 
-/// Renders the headline of a failover: its time as `HH:MM:SS`, the new leader, and how long trades were interrupted.
-fn title(failover: &Failover) -> Markup {
+/// Renders the headline of a failover: its time as `HH:MM:SS`, the new leader, and how long trades waited.
+fn title(ObservedFailover { failover, outage, .. }: &ObservedFailover) -> Markup {
     html! {
-        time { (&clock(failover.elected)[..8]) } " replica " (failover.leader) " took over in term " (failover.term)
-        @if let Some((begin, end)) = failover.outage.and_then(|outage| outage.gap) {
-            ", trades interrupted for " strong { (ms(end - begin)) }
+        time { (&clock(failover.elected)[..8]) } " Replica " (failover.leader) " took over in term " (failover.term) "."
+        @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { " Trades waited " strong { (ms(end - begin)) } "." }
+    }
+}
+
+/// Renders the steps of a failover as buttons, each with its hidden picture, and then the effect on trades.
+fn replay(ObservedFailover { failover, outage, lost }: &ObservedFailover, replicas: &[ReplicaId]) -> Markup {
+    let began = failover.steps.first().map_or(failover.elected, |step| step.at);
+    let mut picture = before(failover, outage.as_ref(), replicas);
+    let mut frames = vec![frame(
+        "before",
+        &format!("replica {} led term {}", failover.old_leader, failover.old_term),
+        "A leader sends its entries and heartbeats to the followers, and they wait for more.",
+        &picture,
+    )];
+    for step in &failover.steps {
+        advance(&mut picture, step, failover);
+        let time = format!("{} ms", grouped((step.at - began).round() as u64));
+        frames.push(frame(&time, &step.to_string(), explanation(&step.action), &picture));
+    }
+    html! {
+        ol.steps { @for frame in frames { (frame) } }
+        p.note {
+            @if let Some(outage) = outage { (counts(outage)) }
+            @if let Some(lost) = lost { " Orders lost: " (lost) "." }
         }
     }
 }
 
-/// Renders the cause of a failover, its steps with their times, and its effect on trades.
-fn details(failover: &Failover) -> Markup {
-    let steps = steps(failover);
-    let begin = steps.first().map_or(failover.elected, |(_, at)| *at);
+/// Renders one step.
+fn frame(time: &str, sentence: &str, explanation: &str, picture: &Picture) -> Markup {
     html! {
-        @if let Some(cause) = &failover.cause { p { "Cause: " (cause) "." } }
-        table { tbody { @for (what, at) in &steps { tr { td.number { (format!("{:.0} ms", at - begin)) } td { (what) } } } } }
-        @if let Some(outage) = &failover.outage { p { (counts(outage)) } }
-        @if let Some(lost) = failover.lost { p { "Orders lost: " (lost) "." } }
+        li {
+            button.step type="button" tabindex="-1" { time { (time) } " " span { (sentence) } }
+            div.frame hidden data-explanation=(explanation) { (picture.render()) }
+        }
     }
 }
 
-/// Returns the known steps of a failover with their times in milliseconds since 1970, so ordered that each step follows
-/// its cause.
-///
-/// Sorting by the reported times would not achieve that. The times of replicas come from other clocks, are rounded
-/// down, and are noted a little late. So they are moved as far as necessary to fit between the times of this frontend.
-fn steps(failover: &Failover) -> Vec<(String, f64)> {
-    let mut steps = Vec::new();
-    // The steps of the election are moved to lie between `earliest` and `latest`. `add` skips a step without a time.
-    let mut earliest = f64::MIN;
-    let mut latest = f64::MAX;
-    let mut add = |at: Option<f64>, what: String| steps.extend(at.map(|at| (what, at)));
-    if let Some(ObservedOutage { lost, noticed, gap, found, .. }) = failover.outage {
-        let stopped = gap.map(|(begin, _)| begin.min(noticed));
-        add(stopped, format!("replica {lost} stopped answering trades"));
-        add(Some(noticed), format!("this frontend stopped sending trades to replica {lost}"));
-        earliest = stopped.unwrap_or(earliest);
-        latest = found.unwrap_or(latest);
+/// The picture before the first step.
+fn before(failover: &Failover, outage: Option<&ObservedOutage>, replicas: &[ReplicaId]) -> Picture {
+    let Failover { old_leader, old_term, .. } = *failover;
+    let node = |id: ReplicaId| match id {
+        _ if id == old_leader => Node::new(Look::Leader, format!("leader, term {old_term}")),
+        _ if failover.followers.contains(&id) => follower(old_term),
+        _ => unrecorded(),
+    };
+    let message = |to: &ReplicaId| Message { from: old_leader, to: *to, label: "entries, heartbeats" };
+    Picture {
+        frontend: outage.map_or_else(unrecorded, |outage| sending_to(outage.lost)),
+        catalog: unrecorded(),
+        replicas: replicas.iter().map(|id| (*id, node(*id))).collect(),
+        route: outage.map(|outage| outage.lost),
+        publisher: None,
+        messages: failover.followers.iter().map(message).collect(),
     }
-    let Failover { leader, term, .. } = *failover;
-    let mut election = vec![(failover.voted, format!("replica {leader} started an election"))];
-    // A replica that was paused or cut off answers long after the election.
-    let (votes, late_votes): (Vec<_>, Vec<_>) = failover.votes.iter().partition(|(at, _)| *at <= failover.elected);
-    election.extend(votes.into_iter().map(|(at, what)| (Some(*at), what.clone())));
-    election.sort_by_key(|(at, _)| at.map(|at| at as u64));
-    election.insert(0, (failover.suspected, "failover started".into()));
-    election.push((Some(failover.elected), format!("replica {leader} was elected")));
-    election.push((failover.first_commit, format!("first commit in term {term}")));
-    for (at, what) in election {
-        let at = at.map(|at| at.min(latest).max(earliest));
-        earliest = at.unwrap_or(earliest);
-        add(at, what);
+}
+
+/// Changes the picture to show one more step of `failover`.
+fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
+    let replica = step.replica;
+    picture.messages.clear();
+    let mut send = |from, to, label| picture.messages.push(Message { from, to, label });
+    // The box that the step changes, if that is one of a replica.
+    let change = match step.action {
+        Action::Noticed { leader, exited: true } => Some((leader, Node::new(Look::Down, "has exited"))),
+        // A leader that is cut off has recorded that, and still calls itself the leader.
+        Action::Noticed { leader, .. } if failover.time_of(|action| *action == Action::Isolated).is_none() => {
+            Some((leader, Node::new(Look::Down, "silent")))
+        }
+        Action::Transferred { to, .. } => {
+            send(replica, to, "take over");
+            None
+        }
+        Action::Stood { term } => {
+            // Only an answer proves that a request has arrived.
+            for answer in &failover.steps {
+                if let Action::Voted { candidate, term: asked } | Action::Refused { candidate, term: asked, .. } =
+                    answer.action
+                    && (candidate, asked) == (replica, term)
+                    && answer.at <= failover.elected
+                {
+                    send(replica, answer.replica, "vote for me?");
+                }
+            }
+            Some((replica, Node::new(Look::Waiting, format!("candidate, term {term}"))))
+        }
+        Action::Voted { candidate, term } => {
+            send(replica, candidate, "yes");
+            Some((replica, follower(term)))
+        }
+        Action::Refused { candidate, .. } => {
+            send(replica, candidate, "no");
+            None
+        }
+        Action::Elected { term } => Some((replica, Node::new(Look::Leader, format!("leader, term {term}")))),
+        Action::Restarted => Some((replica, Node::new(Look::Waiting, "starting"))),
+        Action::SteppedDown { term } => Some((replica, follower(term))),
+        Action::Truncated { .. } => {
+            send(failover.leader, replica, "entries");
+            None
+        }
+        _ => None,
+    };
+    // A timer started this election. The old leader is gone, but nobody has recorded how.
+    if matches!(step.action, Action::Stood { .. })
+        && failover.caused().is_none()
+        && let Some(old) = picture.node(failover.old_leader).filter(|old| old.look == Look::Leader && !old.is_cut)
+    {
+        *old = unrecorded();
     }
-    if let Some(outage) = failover.outage {
-        add(outage.found, "this frontend found the new leader".into());
-        add(outage.first_answer, "first trade answered by the new leader".into());
+    if let Some((id, changed)) = change
+        && let Some(node) = picture.node(id)
+    {
+        *node = changed;
     }
-    for (at, what) in late_votes.into_iter().chain(&failover.overwrites) {
-        add(Some(at.max(earliest)), what.clone());
+    match step.action {
+        Action::Isolated | Action::Healed => {
+            picture.node(replica).into_iter().for_each(|node| node.is_cut = step.action == Action::Isolated);
+        }
+        Action::TradesStalled => picture.frontend = Node::new(Look::Waiting, format!("waits for replica {replica}")),
+        Action::RouteLost => {
+            picture.frontend = Node::new(Look::Waiting, "looks for a leader");
+            picture.route = None;
+        }
+        Action::RouteFound => {
+            picture.frontend = sending_to(replica);
+            picture.route = Some(replica);
+        }
+        _ => {}
     }
-    // The sort is stable, so steps with equal times keep the order from above. It is needed mainly for the moment at
-    // which the frontend gave up on the old leader, which can lie anywhere in the election.
-    steps.sort_by(|one, other| one.1.total_cmp(&other.1));
-    steps
+}
+
+fn follower(term: u64) -> Node {
+    Node::new(Look::Follower, format!("follower, term {term}"))
+}
+
+fn sending_to(leader: ReplicaId) -> Node {
+    Node::new(Look::Up, format!("uses replica {leader}"))
+}
+
+fn unrecorded() -> Node {
+    Node::new(Look::Unrecorded, "not recorded")
+}
+
+/// Says in one sentence why a step happens, or why it matters.
+fn explanation(action: &Action) -> &'static str {
+    match action {
+        Action::Isolated => "The leader keeps running and taking trades, because nobody tells it about the cut.",
+        Action::Noticed { exited: true, .. } => {
+            "Its connections have closed, so the followers need not wait for heartbeats."
+        }
+        Action::Noticed { .. } => "Its heartbeats have stopped, and a majority agrees that they have.",
+        Action::Transferred { .. } => "A leader can name its successor, which then starts an election at once.",
+        Action::Stood { .. } => "A candidate raises the term and votes for itself, and needs the votes of a majority.",
+        Action::Voted { .. } => {
+            "A replica has one vote per term, and only for a candidate whose log is as new as its own."
+        }
+        Action::Refused { .. } => {
+            "Such refusals keep a term from having two leaders, or one that lacks committed entries."
+        }
+        Action::Elected { .. } => "A majority has voted for it, so no other replica can win this term.",
+        Action::Ready => "Committing an entry of its own term settles all entries that the old leader left behind.",
+        Action::Healed => "Messages pass again, and each one carries the term of its sender.",
+        Action::Restarted => "It has its log and its term from the disk, but has missed all that happened since.",
+        Action::SteppedDown { .. } => {
+            "A replica that sees a higher term knows that its own time as the leader is over."
+        }
+        Action::Truncated { .. } => "No majority had stored this, so no client was told of it, and it can be dropped.",
+        Action::TradesStalled => "A leader answers a trade only when a majority has stored it.",
+        Action::RouteLost => "The frontend holds the trades back, and checks the replicas from the highest id down.",
+        Action::RouteFound => "The frontend trusts the leader with the highest term, and sends its open trades there.",
+        Action::TradeAnswered => "A trade that is sent again has the same key, so it happens only once.",
+    }
 }
 
 /// Describes in one sentence how many trades were retried, were recognized as duplicates, or timed out during an
 /// outage.
 fn counts(outage: &ObservedOutage) -> String {
-    if outage.gap.is_none() {
+    if !outage.has_waited {
         return "No trades were waiting.".into();
     }
     let retried = counted(outage.resent, "trade") + " retried";
@@ -102,25 +231,16 @@ fn counts(outage: &ObservedOutage) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dashboard::fixtures;
+    use crate::dashboard::{
+        fixtures,
+        history::{Orders, failovers},
+    };
 
-    fn failover() -> Failover {
-        Failover {
-            term: 8,
-            leader: 2,
-            cause: Some("the leader, replica 3, has exited".into()),
-            suspected: Some(1_035.0),
-            voted: None,
-            elected: 1_040.0,
-            votes: Vec::new(),
-            overwrites: Vec::new(),
-            first_commit: Some(1_048.0),
-            outage: None,
-            lost: None,
-        }
+    fn observed(outages: &[ObservedOutage]) -> Vec<ObservedFailover> {
+        failovers(&fixtures::after_a_crash(), outages, Orders { held: Some(510), agreed: Some(505) })
     }
 
-    fn shown(failovers: Vec<Failover>) -> String {
+    fn shown(failovers: Vec<ObservedFailover>) -> String {
         list(&View { failovers, ..fixtures::view() }).into_string()
     }
 
@@ -131,42 +251,41 @@ mod tests {
     }
 
     #[test]
-    fn known_steps_are_in_chronological_order() {
-        let names: Vec<String> = steps(&failover()).into_iter().map(|(what, _)| what).collect();
-        assert_eq!(names, ["failover started", "replica 2 was elected", "first commit in term 8"]);
-    }
-
-    #[test]
-    fn a_late_answer_to_a_candidate_keeps_its_time() {
-        let votes = vec![(1_038.0, "in time".to_owned()), (4_000.0, "late".to_owned())];
-        let steps = steps(&Failover { votes, ..failover() });
-        assert_eq!((&steps[1], &steps[4]), (&("in time".to_owned(), 1_038.0), &("late".to_owned(), 4_000.0)));
+    fn each_picture_shows_the_moment_of_its_step() {
+        let ObservedFailover { failover, outage, .. } = observed(&[fixtures::outage()]).remove(0);
+        let mut picture = before(&failover, outage.as_ref(), &[1, 2, 3, 4]);
+        let mut moments = Vec::new();
+        for step in &failover.steps {
+            advance(&mut picture, step, &failover);
+            let states = picture.replicas[..3].iter().map(|(_, node)| node.state.replace(", term", ""));
+            let arrows = picture.messages.iter().map(|Message { from, to, label }| format!("{from}>{to} {label}"));
+            let route = picture.route.map(|id| format!("trades>{id}"));
+            moments.push(states.chain(arrows).chain(route).collect::<Vec<_>>().join(", "));
+            assert_eq!(picture.replicas[3].1.look, Look::Unrecorded);
+        }
+        let expected = [
+            "follower 7, follower 7, leader 7, trades>3",
+            "follower 7, follower 7, leader 7",
+            "follower 7, follower 7, has exited",
+            "follower 7, candidate 8, has exited, 2>1 vote for me?",
+            "follower 8, candidate 8, has exited, 1>2 yes",
+            "follower 8, leader 8, has exited",
+            "follower 8, leader 8, has exited",
+            "follower 8, leader 8, has exited, trades>2",
+            "follower 8, leader 8, has exited, trades>2",
+        ];
+        assert_eq!(moments, expected);
     }
 
     #[test]
     fn only_observed_failovers_have_measurements() {
-        let html = shown(vec![failover()]);
-        assert!(!html.contains("interrupted") && !html.contains("prevented") && !html.contains("lost:"), "{html}");
-        let outage = ObservedOutage {
-            lost: 3,
-            last_contact: 1_029.0,
-            noticed: 1_031.0,
-            found: Some(1_050.0),
-            first_answer: Some(1_053.5),
-            gap: Some((1_029.5, 1_053.5)),
-            resent: 12,
-            replayed: 2,
-            expired: 0,
-            newest_order: 500,
-        };
-        let skewed = Failover { suspected: Some(1_029.0), first_commit: Some(1_054.0), ..failover() };
-        let names = steps(&Failover { outage: Some(outage), ..skewed });
-        let place = |part: &str| names.iter().position(|(what, _)| what.contains(part)).unwrap();
-        let causes = ["stopped answering", "failover started", "elected", "first commit", "found", "first trade"];
-        assert!(causes.map(place).is_sorted(), "{names:?}");
-        let html = shown(vec![Failover { outage: Some(outage), lost: Some(0), ..failover() }]);
-        for text in ["interrupted for <strong>24 ms", "12 trades retried, 2 duplicates prevented", "Orders lost: 0."] {
+        let html = shown(observed(&[]));
+        assert!(!html.contains("waited") && !html.contains("prevented") && !html.contains("lost:"), "{html}");
+        let html = shown(observed(&[fixtures::outage()]));
+        for text in ["Trades waited <strong>24 ms", "12 trades retried, 2 duplicates prevented", "Orders lost: 0."] {
             assert!(html.contains(text), "{text}: {html}");
         }
+        let html = shown(observed(&[ObservedOutage { gap: None, expired: 3, ..fixtures::outage() }]));
+        assert!(html.contains("3 timed out") && !html.contains("No trades were waiting"), "{html}");
     }
 }

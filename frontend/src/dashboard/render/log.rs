@@ -1,8 +1,9 @@
 //! The logs of all replicas, the page for a single entry, and the event log.
 
-use std::ops::RangeInclusive;
-
-use bazaar_protocol::status::raft_view::{EntryState, EntryView};
+use bazaar_protocol::status::{
+    events::{EventDetails, RaftEvent},
+    raft_view::{EntryState, EntryView},
+};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -17,90 +18,105 @@ const TERM_COLOURS: u64 = 6;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
 
-/// The CSS class of a committed entry's cell, and its text in the legend. The next constants do the same for the other
-/// states.
-const COMMITTED: (&str, &str) = ("committed", "committed");
-const UNAWARE: (&str, &str) = ("committed unaware", "committed, but this replica does not know it yet");
-const UNCOMMITTED: (&str, &str) = ("uncommitted", "not committed, as far as any replica knows");
-const CONFLICTING: (&str, &str) = ("conflicting", "conflicts with the committed log, and will be overwritten");
-const UNKNOWN: (&str, &str) = ("purged", "a snapshot of the other replicas has replaced this index");
-const PURGED: (&str, &str) = ("purged", "replaced by a snapshot");
+/// How a kind of cell looks, and what it means.
+#[derive(Clone, Copy)]
+struct Mark {
+    class: &'static str,
+    meaning: &'static str,
+}
 
-/// Renders the section Logs: the entries around the start of the newest term, the newest entries, and a legend.
+const COMMITTED: Mark = Mark { class: "committed", meaning: "committed" };
+const UNCOMMITTED: Mark = Mark { class: "uncommitted", meaning: "not known to be committed" };
+const CONFLICTING: Mark = Mark { class: "conflicting", meaning: "conflicts, and will be overwritten" };
+const UNKNOWN: Mark = Mark { class: "unknown", meaning: "unknown" };
+const PURGED: Mark = Mark { class: "purged", meaning: "replaced by a snapshot" };
+
+/// One column of the table of logs.
+struct Column {
+    /// `None` in the gap between two ranges of indexes.
+    index: Option<u64>,
+    /// Whether a narrow screen leaves the column out.
+    is_optional: bool,
+}
+
+/// Renders the section Logs: one row for each replica, with the entries around the last failover and the newest ones.
 pub(super) fn lanes(view: &View) -> Markup {
     let lanes = Lanes::of(&view.replicas);
+    let pinned = view.failovers.first().and_then(|newest| lanes.start_of(newest.failover.term));
+    let column = |index: Option<u64>| {
+        let is_near = |index: u64| {
+            pinned.is_some_and(|first| (first..first + 3).contains(&(index + 1)))
+                || (index..index + 3).contains(&lanes.last())
+        };
+        Column { index, is_optional: index.is_some_and(|index| !is_near(index)) }
+    };
+    let columns: Vec<Column> = lanes.columns(pinned).into_iter().map(column).collect();
     html! {
         p {
-            "Each box is a log entry, and shows the term of the leader that added it. Select one to see its trades. "
+            "Each box is an entry, and shows its term. Select one to see its trades. "
             @if let Some(index) = lanes.committed() {
                 strong { "Entries up to " (grouped(index)) " are committed" } ": a majority has stored them."
             }
         }
-        div.windows {
-            @if let Some((term, indexes)) = lanes.around_newest_term() {
-                @let place = if lanes.has_purged_start_of(term) { "The oldest entries that are left of term" } else { "The beginning of term" };
-                (window("term", &format!("{place} {term}"), &lanes, &indexes))
-            }
-            (window("newest", "Newest entries", &lanes, &lanes.newest()))
+        table.logs aria-label="The newest entries of each log, and those around the last failover" {
+            thead { tr {
+                th scope="col" { "index" }
+                @for Column { index, is_optional } in &columns {
+                    th.optional[*is_optional] scope="col" { @match index { Some(index) => (index), None => "…" } }
+                }
+            } }
+            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns)) } }
         }
         ul.legend aria-label="States of entries" {
-            @for (class, text) in [COMMITTED, UNAWARE, UNCOMMITTED, CONFLICTING, PURGED] {
-                li { span class={ "sample " (class) } { } (text) }
+            @for Mark { class, meaning } in [COMMITTED, UNCOMMITTED, CONFLICTING, UNKNOWN, PURGED] {
+                li { span class={ "sample " (class) } aria-hidden="true" { @if class == UNKNOWN.class { "?" } } (meaning) }
             }
-            li { span.sample.commit-index { } "the replica's commit index" }
+            li { span.sample.commit-index { } "commit index: the last commit that this replica knows of" }
         }
     }
 }
 
-/// Renders a table with one row for each replica and one column for each of the `indexes`.
-fn window(name: &str, title: &str, lanes: &Lanes<'_>, indexes: &RangeInclusive<u64>) -> Markup {
-    html! {
-        table class={ "window " (name) } data-key=(name) {
-            caption { (title) }
-            thead { tr { th scope="col" { "index" } @for index in indexes.clone() { th scope="col" { (index) } } } }
-            tbody { @for lane in &lanes.0 { (row(lanes, lane, indexes)) } }
-        }
-    }
-}
-
-/// Renders the row of one replica: its name, its role and its entries at `indexes`.
-fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, indexes: &RangeInclusive<u64>) -> Markup {
+/// Renders the row of one replica: its name, its role and its entries.
+fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column]) -> Markup {
     let replica = lane.replica;
-    let committed = lane.log.as_ref().and_then(|log| log.committed).map(|entry| entry.index);
-    // The Tab key stops only once per row. `stop` is the index at which it does: the row's newest entry.
-    let stop = indexes.clone().rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
+    let committed = replica.current().and_then(|raft| raft.log.committed).map(|entry| entry.index);
+    // The Tab key stops only once per row, at its newest entry.
+    let mut indexes = columns.iter().filter_map(|column| column.index);
+    let tab_stop = indexes.rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
     html! {
-        tr.lane.stale[!replica.is_reachable()] data-replica=(replica.id) {
+        tr.lane.stale[!replica.is_current] data-replica=(replica.id) {
             th scope="row" {
-                "replica " (replica.id)
-                small {
-                    @if replica.is_isolated() { "isolated " } (replica.role())
-                    @if !replica.is_reachable() && lane.log.is_some() { ", last seen" }
-                }
-                small { "commit index " (or_dash(committed)) }
+                "replica " (replica.id) " " small.role { (replica.role()) }
+                small { @if replica.is_current { "commit index " (or_dash(committed.map(grouped))) } @else { "as far as known" } }
             }
-            @for index in indexes.clone() {
-                td.commit-index[committed == Some(index)] { (cell(replica.id, index, lanes.cell(lane, index), stop == Some(index))) }
+            @for Column { index, is_optional } in columns {
+                td.optional[*is_optional].commit-index[index.is_some() && *index == committed] {
+                    @if let Some(index) = *index { (cell(lane, index, lanes.cell(lane, index), tab_stop)) }
+                }
             }
         }
     }
 }
 
-/// Renders one log entry as a box that links to its page. `is_stop` says whether the Tab key stops at it.
-fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
-    let (term, (class, meaning)) = match cell {
+/// Renders one log entry as a box. If the replica can be asked for the entry, the box links to its page.
+fn cell(lane: &Lane<'_>, index: u64, cell: Cell, tab_stop: Option<u64>) -> Markup {
+    let (term, Mark { class, meaning }) = match cell {
         Cell::Missing => return html! {},
-        Cell::Purged => return html! { span.cell.purged role="img" aria-label=(PURGED.1) { } },
-        Cell::Entry { term, is_known: true, .. } => (term, COMMITTED),
-        Cell::Entry { term, state: EntryState::Committed, .. } => (term, UNAWARE),
-        Cell::Entry { term, state: EntryState::Uncommitted, .. } => (term, UNCOMMITTED),
-        Cell::Entry { term, state: EntryState::Unknown, .. } => (term, UNKNOWN),
-        Cell::Entry { term, state: EntryState::Conflicting, .. } => (term, CONFLICTING),
+        Cell::Unknown => return html! { span.cell.unknown role="img" aria-label=(UNKNOWN.meaning) { "?" } },
+        Cell::Purged => return html! { span.cell.purged role="img" aria-label=(PURGED.meaning) { } },
+        Cell::Entry { term, state: EntryState::Committed } => (term, COMMITTED),
+        Cell::Entry { term, state: EntryState::Uncommitted | EntryState::Unknown } => (term, UNCOMMITTED),
+        Cell::Entry { term, state: EntryState::Conflicting } => (term, CONFLICTING),
     };
     let label = format!("entry {index}, term {term}, {meaning}");
+    let class = format!("cell t{} {class}", term % TERM_COLOURS);
     html! {
-        a href={ "/ui/log/" (replica) "/" (index) } class={ "cell t" (term % TERM_COLOURS) " " (class) }
-            tabindex=(if is_stop { "0" } else { "-1" }) aria-label=(label) title=(label) { (term) }
+        @if lane.replica.is_current {
+            a href={ "/ui/log/" (lane.replica.id) "/" (index) } class=(class) tabindex=(if tab_stop == Some(index) { "0" } else { "-1" })
+                aria-label=(label) title=(label) { (term) }
+        } @else {
+            span class=(class) role="img" aria-label=(label) title=(label) { (term) }
+        }
     }
 }
 
@@ -108,7 +124,7 @@ fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
 pub(super) fn events(view: &View) -> Markup {
     html! {
         @for (id, event) in &view.events {
-            p data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
+            p.notable[is_notable(event, view)] data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
                 time { (&clock(event.unix_ms as f64)[..8]) }
                 // Term 0 is left out. It only means that a starting replica has not read its term yet.
                 @if event.term > 0 { " term " (event.term) "," }
@@ -118,12 +134,22 @@ pub(super) fn events(view: &View) -> Markup {
     }
 }
 
+/// Whether an event should stand out. The election at a normal start should not.
+fn is_notable(event: &RaftEvent, view: &View) -> bool {
+    match event.details {
+        EventDetails::LeaderLost { .. } | EventDetails::Truncated { .. } | EventDetails::QuorumLost => true,
+        EventDetails::Elected => view.failovers.iter().any(|observed| observed.failover.term == event.term),
+        _ => false,
+    }
+}
+
 /// The page of a single entry. With scripts, the dashboard shows its `article` below the log.
 pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&EntryView, &String>) -> Markup {
     let title = format!("Entry {index} of replica {replica}");
     let body = html! {
         main #main {
-            article {
+            // The script reads an entry again until it is committed, because until then it can be overwritten.
+            article data-term=[entry.ok().map(|entry| entry.term)] data-committed[entry.is_ok_and(|entry| entry.committed)] {
                 h3 { (title) }
                 @match entry {
                     Ok(entry) => { (decoded(entry)) }
@@ -174,15 +200,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::dashboard::fixtures;
+    use crate::dashboard::{
+        fixtures,
+        history::{Orders, failovers},
+    };
 
     #[test]
     fn every_lane_has_one_tab_stop_and_a_label_for_each_entry() {
         let html = lanes(&fixtures::view()).into_string();
-        assert_eq!(html.matches("tabindex=\"0\"").count(), 2 * 3);
-        assert_eq!(html.matches("tabindex=\"-1\"").count(), 2 * 3 * 9);
+        assert_eq!(html.matches("tabindex=\"0\"").count(), 3);
+        assert_eq!(html.matches("tabindex=\"-1\"").count(), 3 * 20);
         assert!(html.contains("aria-label=\"entry 40, term 7, committed\""), "{html}");
         assert!(html.contains("href=\"/ui/log/3/40\""));
+    }
+
+    #[test]
+    fn only_the_election_of_a_failover_stands_out_among_the_events() {
+        let mut view = fixtures::view();
+        assert!(!events(&view).into_string().contains("notable"));
+        view.failovers = failovers(&fixtures::after_a_crash(), &[], Orders { held: None, agreed: None });
+        view.events.push((2, RaftEvent::new(9_000, 8, EventDetails::Elected)));
+        view.events.push((3, RaftEvent::new(9_900, 8, EventDetails::Truncated { first: 4, last: 4 })));
+        assert_eq!(events(&view).into_string().matches("notable").count(), 2);
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod cluster;
 mod failovers;
 mod log;
 mod market;
+mod picture;
 mod replicas;
 mod text;
 
@@ -59,15 +60,22 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
             (part("state"))
             (market::view())
             div #cluster-view {
+                (section("cluster", "Processes", &html! {
+                    @if is_playground { (trade_switch()) }
+                    (picture::arrow_heads())
+                    (part("cluster"))
+                    div #replay hidden { p.badge { } div { } }
+                    p #replay-caption role="status" { }
+                    @if is_playground { (playground()) }
+                }))
+                (section("failovers", "Failover", &html! { (replay_controls()) (part("failovers")) }))
                 (section("log", "Logs", &html! {
-                    button #hold type="button" aria-pressed="false" { "Hold still" }
+                    div.tools { button #hold type="button" aria-pressed="false" { "Hold still" } }
                     (part("log"))
                     div #entry aria-live="polite" { }
                 }))
-                (section("cluster", "Processes", &html! { (part("cluster")) @if is_playground { (playground()) } }))
                 // Screen readers announce new events.
                 (section("events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
-                (section("failovers", "Failovers", &part("failovers")))
                 (section("replicas", "Replicas", &part("replicas")))
                 (section("traffic", "Traffic", &part("traffic")))
             }
@@ -123,15 +131,35 @@ fn sign_in_form() -> Markup {
     }
 }
 
-/// Renders the hints for the buttons that kill and isolate processes, and the place for their results.
+/// Renders the buttons with which a person steps through a failover.
+fn replay_controls() -> Markup {
+    html! {
+        div.tools #replay-controls role="group" aria-label="Replay" {
+            button #replay-back type="button" aria-keyshortcuts="ArrowLeft" { "Back" }
+            button #replay-next type="button" aria-keyshortcuts="ArrowRight" { "Next" }
+            button #replay-play.primary type="button" { "Replay" }
+            button #replay-end type="button" aria-keyshortcuts="Escape" { "Live" }
+        }
+    }
+}
+
+/// Renders the switch that makes the page trade, so that a fault has something to interrupt.
+fn trade_switch() -> Markup {
+    html! {
+        div.tools.controls-hint {
+            span.note #slow-trades-result { }
+            label { input #slow-trades type="checkbox" role="switch" autocomplete="off"; " Trade slowly" }
+        }
+    }
+}
+
+/// Renders the hints for the buttons that kill and isolate processes. The result of a button replaces the second one.
 fn playground() -> Markup {
     html! {
         p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
-        p.note.controls-hint {
-            "To see an entry overwritten, isolate the leader while this runs: "
-            code { "bazaar workload --duration-s 600 --pause-ms 100" }
+        p.note.controls-hint #playground-result role="status" {
+            "Kill the leader to see an election. To see an entry overwritten: trade slowly, isolate the leader, and heal it."
         }
-        p.note #playground-result role="status" { }
     }
 }
 

@@ -12,15 +12,14 @@ const DIGEST_CHARS_SHOWN: usize = 8;
 type Row = (&'static str, fn(&ReplicaState) -> Option<String>);
 
 const ROWS: [Row; 8] = [
-    ("Role", |replica| {
-        Some(if replica.is_isolated() { format!("isolated {}", replica.role()) } else { replica.role() })
-    }),
+    ("Role", |replica| Some(replica.role())),
     ("Response", |replica| if replica.is_reachable() { Some(millis(replica.round_trip)) } else { None }),
-    ("Term", |replica| replica.term().map(grouped)),
-    ("Last entry", |replica| Some(grouped(replica.health.as_ref().ok()?.last_log_index?))),
-    ("Commit index", |replica| Some(grouped(replica.health.as_ref().ok()?.committed?))),
-    ("Applied", |replica| Some(grouped(replica.health.as_ref().ok()?.applied?))),
-    ("Orders", |replica| Some(grouped(replica.health.as_ref().ok().filter(|health| !health.is_damaged())?.orders))),
+    // These come from the same report as the picture of the logs, so the two agree.
+    ("Term", |replica| Some(grouped(replica.current()?.term))),
+    ("Last entry", |replica| Some(grouped(replica.current()?.log.last?))),
+    ("Commit index", |replica| Some(grouped(replica.current()?.log.committed?.index))),
+    ("Applied", |replica| Some(grouped(replica.current()?.log.applied?.index))),
+    ("Orders", |replica| Some(grouped(replica.current()?.digest.orders))),
     ("Digest", |replica| Some(replica.digest.as_ref()?.chars().take(DIGEST_CHARS_SHOWN).collect())),
 ];
 
@@ -61,13 +60,15 @@ fn summary(view: &View) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::health::Absence;
+
     use super::*;
     use crate::dashboard::fixtures;
 
     #[test]
     fn an_unreachable_replica_keeps_its_column() {
         let mut view = fixtures::view();
-        view.replicas[1].health = Err("refused".into());
+        fixtures::stop(&mut view.replicas[1], Absence::Down("refused".into()));
         let html = table(&view).into_string();
         let row = |title: &str| html.split_once(title).unwrap().1.split_once("</tr>").unwrap().0.matches("<td").count();
         assert!(html.contains("down") && !html.contains("refused"), "{html}");

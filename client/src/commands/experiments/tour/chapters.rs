@@ -12,13 +12,14 @@ use bazaar_shop::{IdempotencyKey, Quantity, Side};
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::{Tour, buy_arguments, query_arguments};
+use super::{Finished, Tour, buy_arguments};
 use crate::{
     api::{
         admin::{Replica, wait_healthy},
         frontend::explained,
     },
     load::{Load, Plan, record::RecordFile},
+    local_cluster::Verb,
     output::advice,
 };
 
@@ -39,16 +40,15 @@ impl Tour<'_> {
     pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
         let stock = self.stock;
         let introduction = format!(
-            "Clients send their trades to the frontend, an HTTP server, which passes them on to the replicas.\n\
-             We buy {QUANTITY} shares of {stock}, and then send the same trade again.\n\
-             Both requests have the same idempotency key, so the second one buys nothing."
+            "Clients send their trades to the frontend, an HTTP server, which passes them on to the replicas. We buy \
+             {QUANTITY} shares of {stock}, and then send the same trade again. Both requests have the same idempotency \
+             key, so the second one buys nothing."
         );
         self.console.chapter("1 of 7: Make a trade", &introduction).await?;
         let quantity = QUANTITY.to_string();
         let trade = buy_arguments(&stock, &quantity, key);
         self.successful_bazaar(&trade).await?;
         self.successful_bazaar(&trade).await?;
-        self.bazaar(&query_arguments(&stock)).await?;
 
         let order = self.order_of(key).await?;
         let frontend = &self.context.frontend;
@@ -71,7 +71,7 @@ impl Tour<'_> {
             format!("the trade created version {traded}, a lookup returned version {shown}"),
         );
         self.acknowledged.push(order.into());
-        self.console.text(&format!("Both requests returned order {number}. The second one made no new trade."));
+        self.console.text(&format!("Both requests returned order {number}. The second one made no new trade.")).await?;
         Ok(number)
     }
 
@@ -80,28 +80,29 @@ impl Tour<'_> {
     pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let introduction = format!(
-            "Each replica keeps a log: a numbered list of entries, such as trades. All replicas execute the same\n\
-             entries in the same order, so they all get the same orders.\n\
-             One replica is the leader, at the moment replica {leader}. It adds each trade to its log, and copies the\n\
-             entry to the others, its followers."
+            "Each replica keeps a log: a numbered list of entries, such as trades. All replicas execute the same \
+             entries in the same order, so they all get the same orders. One replica is the leader, at the moment \
+             replica {leader}. It adds each trade to its log, and copies the entry to the others, its followers."
         );
         self.console.chapter("2 of 7: Find the trade in the log", &introduction).await?;
         let entry = find_entry(self.replica(leader)?, key, log_end).await?.context("the trade is not in the log")?;
-        for Replica { id, .. } in &self.replicas {
-            self.show_log(*id, entry.index, 1).await?;
+        let follower = self.replicas.iter().find(|replica| replica.id != leader).expect("there are several replicas");
+        for id in [leader, follower.id] {
+            self.show_log(id, entry.index, 1).await?;
         }
         let equal = self.count_copies(&entry).await;
         let EntryView { index, term, .. } = entry;
         let count = self.replicas.len();
         let majority = count / 2 + 1;
         let details = format!("{equal} of {count} replicas have log entry {index}");
-        self.console.text(&format!(
-            "Entry {index} made order {number}, and {equal} of {count} replicas have it.\n\
-             The entry is committed: a majority (a quorum) of at least {majority} replicas has written it to disk. \
-             Now it can\n\
-             never be lost, and only then did the client get its response.\n\
-             The entry is from term {term}. A term is the time of one leader. Each election begins a higher one."
-        ));
+        self.console
+            .text(&format!(
+                "Entry {index} made order {number}, and {equal} of {count} replicas have it. The entry is committed: a \
+             majority (a quorum) of at least {majority} replicas has written it to disk. Now it can never be lost, and \
+             only then did the client get its response. The entry is from term {term}. A term is the time of one \
+             leader, and each election begins a higher one."
+            ))
+            .await?;
         self.promise("a majority stores every acknowledged trade", equal > count / 2, details);
         Ok(())
     }
@@ -117,21 +118,25 @@ impl Tour<'_> {
     /// Chapter 3: kills the leader while clients trade, and shows the election of the next leader. Returns the id of
     /// the killed replica, which stays down.
     pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
-        let introduction = "Now the leader gets kill -9 while four clients are trading.\n\
-                            The followers notice that it is gone, and hold an election.";
+        let introduction = "The leader keeps sending heartbeats: small messages that tell its followers that it is \
+                            alive. If they stop, or the leader's connections close, the followers hold an election. \
+                            Now the leader gets kill -9 while four clients are trading.";
         self.console.chapter("3 of 7: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
-        let term = self.leader().await?.term;
         // Without a guard, the user kills the leader by hand, which can take minutes. Slow the clients down in that
         // case, because every order that they make stays for ever.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
         let mut clients = Load::start(&self.context.frontend, plan).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
-        self.kill(leader).await?;
+        let killed = self.kill(leader).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
         let mut load = clients.stop().await?;
-        self.explain_election(term).await?;
+        let Health { id, term, .. } = self.leader().await?;
+        if let Some(outcome) = &killed {
+            self.show_fault(Verb::Kill, leader, outcome).await?;
+        }
+        self.show_failover(term, killed.map(|outcome| outcome.at)).await?;
         let succeeded = load.accepted;
         let unknown = load.undecided.len() as u64;
         let failed = load.trade.failed.saturating_sub(unknown);
@@ -139,7 +144,6 @@ impl Tour<'_> {
             0 => format!("{failed} failed"),
             _ => format!("{failed} failed; the outcome of {unknown} is unknown"),
         };
-        let pause_ms = load.longest_pause(..).map_or(0.0, |(begin, end)| end - begin);
         let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.promise(
             "trades do not fail when the leader crashes",
@@ -147,60 +151,57 @@ impl Tour<'_> {
             format!("{succeeded} trades succeeded, {others}{reason}"),
         );
         self.acknowledged.append(&mut load.orders);
-        self.console.text(&format!(
-            "The frontend sent the open trades to the new leader, with the same keys.\n\
-             {succeeded} trades succeeded, and {others}. Trades were interrupted for {pause_ms:.0} ms."
-        ));
+        let told = format!(
+            "The frontend sent the open trades to the new leader, with the same keys. {succeeded} trades succeeded, \
+             and {others}."
+        );
+        self.console.text(&told).await?;
+        self.explain_election(id, term).await?;
         Ok(leader)
     }
 
-    /// Shows how the current leader was elected after the leader of `old_term` had failed, and the log entry with which
-    /// the new term begins.
-    async fn explain_election(&self, old_term: u64) -> Result<()> {
-        let Health { id, term, .. } = self.leader().await?;
-        self.show_elections(old_term).await;
+    /// Explains why replica `id` could win `term`, and shows the log entry with which that term begins.
+    async fn explain_election(&self, id: ReplicaId, term: u64) -> Result<()> {
         self.console.text(&format!(
-            "Replica {id} began term {term} as a candidate, and asked the others for their votes. \
-             With its own vote, it\n\
-             got a majority, and so became the leader.\n\
-             Each replica has one vote per term, so a term cannot have two leaders.\n\
-             A replica refuses its vote if its own log is newer than the candidate's: if it ends in a higher\n\
-             term, or is longer and ends in the same term. Every committed entry is on a majority, and two\n\
+            "With its own vote, replica {id} got a majority. Each replica has one vote per term, so a term cannot have \
+             two leaders. A replica refuses its vote if its own log is newer than the candidate's: if it ends in a \
+             higher term, or is longer and ends in the same term. Every committed entry is on a majority, and two \
              majorities always share a replica. So the winner has all committed entries."
-        ));
+        ))
+        .await?;
+        self.console.pause().await?;
         let terms = self.replica(id)?.raft().await?.log.terms;
         let Some(first) = terms.iter().find(|first| first.term == term) else { return Ok(()) };
-        self.show_log(id, first.index - 1, 3).await?;
+        self.show_log(id, first.index, 1).await?;
         self.console.text(&format!(
-            "Term {term} begins with the blank entry {}. A new leader cannot know which of the old entries reached\n\
-             a majority. So it commits an entry of its own, which settles all entries before it.",
+            "Term {term} begins with the blank entry {}. A new leader cannot know which of the old entries reached a \
+             majority. So it commits an entry of its own, which settles all entries before it.",
             first.index
-        ));
-        Ok(())
+        ))
+        .await
     }
 
     /// Chapter 4: restarts the replica that the previous chapter killed, and checks that it catches up with the others.
     pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
         let introduction = format!(
-            "Replica {killed} has missed some entries. When it restarts, it learns of the higher term and becomes\n\
-             a follower. The new leader then sends it the entries that it lacks.\n\
-             The last column of 'bazaar status --wide' is a digest of the orders, which is the same on all replicas."
+            "Replica {killed} has missed some entries. When it restarts, the next heartbeat tells it of the higher term, \
+             and it becomes a follower. The new leader then sends it the entries that it lacks."
         );
         self.console.chapter("4 of 7: Restart the killed replica", &introduction).await?;
         self.restart(killed).await?;
         wait_healthy(&self.replicas).await?;
-        self.bazaar(&["status", "--wide"]).await?;
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
         let is_equal = self.have_same_orders(number).await;
         let details = format!("compared {number} orders on {} replicas", self.replicas.len());
         self.promise("a restarted replica catches up", is_equal, details);
-        self.console.text(&if is_equal {
-            format!("Replica {killed} has caught up. All replicas have the same {number} orders.")
-        } else {
-            "The replicas do not have the same orders.".to_owned()
-        });
-        Ok(())
+        self.console
+            .text(&if is_equal {
+                format!("Replica {killed} has caught up. All replicas have the same {number} orders.")
+            } else {
+                "The replicas do not have the same orders.".to_owned()
+            })
+            .await
     }
 
     /// Whether all replicas answer, and have the same digest of the orders up to order `number`.
@@ -212,25 +213,32 @@ impl Tour<'_> {
 
     /// Chapter 7: runs `bazaar check` with a temporary file of all orders that were acknowledged during the tour.
     pub(super) async fn check_all_data(&mut self) -> Result<()> {
-        let introduction = "The last command compares the data of all replicas, the catalog and the frontend.\n\
-                            It also looks for every order that was acknowledged during this tour.";
+        let introduction = "The last command compares the data of all replicas, the frontend, and the catalog, which \
+                            answers lookups. It also looks for every order that was acknowledged during this tour.";
         self.console.chapter("7 of 7: Check all data", introduction).await?;
         let path = std::env::temp_dir().join(format!("tour-{:08x}", rand::random::<u32>()));
         let records = RecordFile::open(&path)?;
         for record in &self.acknowledged {
             records.append(record, None).context("cannot save the orders")?;
         }
-        let code = self.bazaar(&["check", "--records", &path.to_string_lossy()]).await;
+        let arguments = ["check", "--records", &path.to_string_lossy()];
+        let checked = self.run_unseen(&arguments).await;
         let _ = std::fs::remove_file(&path);
-        let passed = code? == 0;
+        let Finished { code, output } = checked?;
+        let passed = code == 0;
+        self.console.command(&self.command_line(&arguments)).await?;
+        // The table of all checks matters only if one has failed.
+        let verdict = format!("...\n{}", output.lines().last().unwrap_or_default());
+        self.console.output(if passed { &verdict } else { &output }).await?;
         let count = self.acknowledged.len();
         self.promise("no order is lost or duplicated", passed, format!("checked {count} acknowledged orders"));
-        self.console.text(&if passed {
-            format!("All {count} acknowledged orders exist exactly once.")
-        } else {
-            "Some checks failed.".to_owned()
-        });
-        Ok(())
+        self.console
+            .text(&if passed {
+                format!("All {count} acknowledged orders exist exactly once.")
+            } else {
+                "Some checks failed.".to_owned()
+            })
+            .await
     }
 
     /// Reads the order that the trade with this key has made. Fails if the key is unknown or the trade was rejected.

@@ -15,8 +15,8 @@
 //! | 7. Check all data | `chapters.rs` |
 //!
 //! Each chapter is a method of `Tour`. This file has what the chapters share. `Tour::bazaar` starts this program again
-//! as a child process, so the user sees the real output of each command. `console.rs` prints the text and waits for
-//! Enter.
+//! as a child process, so the user sees the real output of each command. `console.rs` prints the text in pages, and
+//! waits for Enter.
 //!
 //! If `bazaar cluster` has started the replicas, the tour kills, isolates and restores them through a `FaultGuard`. In
 //! any other cluster, it asks the user to kill and start them, and skips chapter 5. With `--yes` there is no user to
@@ -59,11 +59,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_protocol::{
-    ReplicaId,
-    status::events::{EventDetails, RaftEvent},
-    text::shell_word,
-};
+use bazaar_protocol::{ReplicaId, status::failover::UnixMs, text::shell_word};
 use bazaar_shop::{IdempotencyKey, StockName};
 use clap::Args;
 use console::Console;
@@ -73,16 +69,19 @@ use tokio::{process::Command, time::sleep};
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
-    api::admin::{Replica, must_be_permitted, wait_healthy},
+    api::{
+        admin::{Replica, must_be_permitted, wait_healthy},
+        election,
+    },
     context::Context,
     load::record::Record,
-    local_cluster::{LocalArgs, LocalCluster, Name, Verb, command_line, fault_guard::FaultGuard},
+    local_cluster::{LocalArgs, LocalCluster, Name, Outcome, Verb, command_line, fault_guard::FaultGuard},
     location::CONFIG_DEFAULT,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit},
         terminal::interruptible,
-        verdicts::{Row, rows_text},
+        verdicts::Row,
     },
 };
 
@@ -131,6 +130,13 @@ struct Tour<'a> {
     promises: Vec<Row>,
 }
 
+/// A command that the tour has run.
+struct Finished {
+    /// The exit code, or -1 if a signal ended the command.
+    code: i32,
+    output: String,
+}
+
 /// Runs `bazaar tour`, and prints which promises the cluster has kept. Fails if the cluster has broken one.
 pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     let start = Instant::now();
@@ -147,7 +153,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
             context,
             guard: guard.as_ref(),
             replicas,
-            console: Console { printer: context.printer, pauses: !args.yes },
+            console: Console::new(context.printer, !args.yes),
             stock: stocks[0],
             acknowledged: Vec::new(),
             promises: Vec::new(),
@@ -156,13 +162,13 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
             Some(guard) => guard.protect(tour.chapters()).await?,
             None => interruptible(tour.chapters()).await?,
         }
-        tour.console.text("== Results");
         Ok(tour.promises)
     };
     // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let promises = args.stocks.run(context, Policy::Own, None, Duration::ZERO, tour).await?;
     let ok = promises.iter().all(|row| row.passed);
-    context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64() });
+    let next = next_steps(context, guard.is_some());
+    context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64(), next });
     ensure!(ok, "some promises were broken; see the rows marked FAIL");
     Ok(())
 }
@@ -174,22 +180,44 @@ struct TourReport {
     /// Whether all promises were kept.
     ok: bool,
     elapsed_s: f64,
+    #[serde(skip)]
+    next: String,
 }
 
 impl Report for TourReport {
-    fn to_text(&self, colour: bool) -> String {
-        format!("{}\n\nThe tour took {:.0} s.", rows_text("PROMISE", &self.promises, colour), self.elapsed_s)
+    fn to_text(&self, _colour: bool) -> String {
+        let mut text = String::from("\n== Results\n");
+        for Row { name, passed, details } in &self.promises {
+            text += &if *passed { format!("PASS  {name}\n") } else { format!("FAIL  {name}: {details}\n") };
+        }
+        format!("{text}\n== What to try next\n{}", self.next)
     }
+}
+
+/// Suggests what to do after the tour. Only in a local cluster (`is_local`) can a command or a button cause faults.
+fn next_steps(context: &Context, is_local: bool) -> String {
+    let follow = advice::command("log").arguments("--follow");
+    let faults = if is_local {
+        format!(
+            "Cause faults with the buttons of the dashboard, whose address this prints:\n  {}\n\
+             Measure how long trades pause when the leader hangs:\n  {}",
+            advice::command("cluster start"),
+            advice::command("failover").arguments("--how pause"),
+        )
+    } else {
+        let url = context.frontend.url();
+        format!("Replay the elections of this tour in the dashboard, at /ui of the frontend:\n  {url}/ui")
+    };
+    format!("{faults}\nWatch the log grow while you trade in another terminal:\n  {follow}")
 }
 
 impl Tour<'_> {
     /// Runs the chapters in order. The chapters that kill replicas are skipped if neither the tour nor a user can kill
     /// them.
     async fn chapters(&mut self) -> Result<()> {
-        self.console.text(
-            "This tour shows how the replicas of your cluster agree on orders with Raft, and survive faults.\n\
-             It runs the commands after each '$', and indents what they print.",
-        );
+        let welcome = "This tour shows how the replicas of your cluster agree on orders with Raft, and survive faults. It \
+                       runs the commands after each '$', and indents what they print.";
+        self.console.text(welcome).await?;
         let log_end = self.log_end().await?;
         let key = key_after(log_end);
         let number = self.make_a_trade(&key).await?;
@@ -200,13 +228,13 @@ impl Tour<'_> {
             self.cut_the_network().await?;
             self.lose_the_majority().await?;
         } else {
-            self.console.text(
-                "== 3 to 6 of 7: skipped\n\
-                 In these chapters, replicas are killed. The tour can do that only if 'bazaar cluster' started them.\n\
-                 Without --yes, it asks you to do it.",
-            );
+            self.console.text("== 3 to 6 of 7: skipped").await?;
+            let why = "In these chapters, replicas are killed. The tour can do that only if 'bazaar cluster' started \
+                       them. Without --yes, it asks you to do it.";
+            self.console.text(why).await?;
         }
-        self.check_all_data().await
+        self.check_all_data().await?;
+        self.console.pause().await
     }
 
     /// Notes whether the cluster has kept a promise, for the table at the end of the tour. `details` says what was
@@ -230,14 +258,19 @@ impl Tour<'_> {
         words.join(" ")
     }
 
-    /// Runs `bazaar` with these arguments as a child process, and prints the command line and the output. Returns the
-    /// exit code, or -1 if a signal ended the child.
+    /// Runs `bazaar` with these arguments, and prints the command line and the output. Returns the exit code.
     async fn bazaar(&self, arguments: &[&str]) -> Result<i32> {
-        self.console.command(&self.command_line(arguments));
+        self.console.command(&self.command_line(arguments)).await?;
+        let Finished { code, output } = self.run_unseen(arguments).await?;
+        self.console.output(&output).await?;
+        Ok(code)
+    }
+
+    /// Runs `bazaar` with these arguments as a child process, and prints nothing.
+    async fn run_unseen(&self, arguments: &[&str]) -> Result<Finished> {
         let program = std::env::current_exe().context("cannot find the path of this program")?;
-        let colour = if self.context.printer.colour { "always" } else { "never" };
         let output = Command::new(program)
-            .args(["--url", self.context.frontend.url(), "--output", "table", "--color", colour, "--config"])
+            .args(["--url", self.context.frontend.url(), "--output", "table", "--color", "never", "--config"])
             .arg(self.context.config_path())
             .args(arguments)
             .envs(self.context.frontend.access().variables())
@@ -247,14 +280,10 @@ impl Tour<'_> {
             .output()
             .await
             .context("cannot run this program again")?;
-        for text in [output.stdout, output.stderr] {
-            self.console.output(&String::from_utf8_lossy(&text));
-        }
-        let code = output.status.code().unwrap_or(-1);
-        if code != 0 {
-            self.console.output(&format!("(exit code {code})"));
-        }
-        Ok(code)
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        // The note about a wait is of no use once the wait is over.
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("waiting for ")).collect();
+        Ok(Finished { code: output.status.code().unwrap_or(-1), output: lines.join("\n") })
     }
 
     /// Runs and prints a `bazaar` command, and fails unless its exit code is 0.
@@ -270,36 +299,18 @@ impl Tour<'_> {
         self.bazaar(&["log", "--node", &id, "--after", &after, "--limit", &limit]).await.map(drop)
     }
 
-    /// Prints the Raft events for which `is_wanted` returns true, in the order of their terms. Replicas that do not
-    /// answer are left out.
-    async fn show_events(&self, is_wanted: impl Fn(ReplicaId, &RaftEvent) -> bool) {
-        let mut events = Vec::new();
-        for view in join_all(self.replicas.iter().map(Replica::raft)).await.into_iter().flatten() {
-            let wanted = view.events.into_iter().filter(|event| is_wanted(view.id, event));
-            events.extend(wanted.map(|event| (view.id, event)));
-        }
-        // Within a term, candidacies come first and the election comes last. Sorting by time alone could put a vote
-        // before the candidacy, because a candidate notes that event only when its disk has stored its own vote.
-        events.sort_by_key(|(_, event)| {
-            let is_candidacy = event.details == EventDetails::StoodForElection;
-            (event.term, !is_candidacy, event.is_election(), event.unix_ms)
-        });
-        self.console.text("Events from /admin/raft:");
-        for (id, event) in events {
-            self.console.output(&format!("term {}, replica {id}: {}", event.term, event.what));
-        }
+    /// Prints the steps of the failover that began `term`, with their times counted from the fault at `since`. Without
+    /// that time, they count from the first step.
+    async fn show_failover(&self, term: u64, since: Option<UnixMs>) -> Result<()> {
+        let failover = election::failover_to(term, &self.replicas).await.context("no replica reports the election")?;
+        let first_step = failover.steps.first().map_or(failover.elected, |step| step.at);
+        self.console.output(&election::text(&election::lines(&failover, since.unwrap_or(first_step)))).await
     }
 
-    /// Prints how the replicas lost the leader of `old_term`, and the candidacies, votes and elections of all later
-    /// terms.
-    async fn show_elections(&self, old_term: u64) {
-        self.show_events(|_, event| match event.details {
-            EventDetails::LeaderLost { .. } => event.term >= old_term,
-            EventDetails::Voted { term, .. } | EventDetails::VoteRefused { term, .. } => term > old_term,
-            EventDetails::StoodForElection | EventDetails::Elected => event.term > old_term,
-            _ => false,
-        })
-        .await;
+    /// Prints the command that causes a fault of replica `id`, and its `outcome`.
+    async fn show_fault(&self, verb: Verb, id: ReplicaId, outcome: &Outcome) -> Result<()> {
+        self.console.command(&command_line(verb, Name::Replica(id))).await?;
+        self.console.output(&outcome.message).await
     }
 
     /// Finds the client for replica `id`. Fails if the configuration has no such replica.
@@ -307,37 +318,31 @@ impl Tour<'_> {
         self.replicas.iter().find(|replica| replica.id == id).with_context(|| format!("unknown replica {id}"))
     }
 
-    /// Kills a replica and prints the command for that. If the tour cannot kill the replica, it asks the user to.
-    async fn kill(&self, id: ReplicaId) -> Result<()> {
-        // Without a guard, ask the user to kill the replica. `false` means that the replica should stop running.
-        let Some(guard) = &self.guard else { return self.wait_for_user(id, false).await };
-        self.console.command(&command_line(Verb::Kill, Name::Replica(id)));
-        self.console.output(&guard.inject(id, Verb::Kill).await?);
-        Ok(())
+    /// Kills a replica, and prints nothing. If the tour cannot kill the replica, it asks the user to, and returns `None`.
+    async fn kill(&self, id: ReplicaId) -> Result<Option<Outcome>> {
+        match self.guard {
+            Some(guard) => guard.inject(id, Verb::Kill).await.map(Some),
+            None => self.wait_for_user(id, Verb::Kill).await.map(|()| None),
+        }
     }
 
     /// Restarts a killed replica and prints the command for that. If the tour cannot start the replica, it asks the
     /// user to.
     async fn restart(&self, id: ReplicaId) -> Result<()> {
-        // Without a guard, ask the user to start the replica. `true` means that the replica should run.
-        let Some(guard) = &self.guard else { return self.wait_for_user(id, true).await };
-        self.console.command(&command_line(Verb::Restart, Name::Replica(id)));
-        self.console.output(&guard.restore(id).await?);
-        Ok(())
+        let Some(guard) = &self.guard else { return self.wait_for_user(id, Verb::Restart).await };
+        self.console.command(&command_line(Verb::Restart, Name::Replica(id))).await?;
+        self.console.output(&guard.restore(id).await?).await
     }
 
-    /// Asks the user to start a replica if `should_run` is true, and to kill it otherwise. Waits until a health check
-    /// shows that the user has done so, and fails after [`USER_TIMEOUT`].
-    async fn wait_for_user(&self, id: ReplicaId, should_run: bool) -> Result<()> {
-        // Choose the verb for each tool. With systemd the user must use `stop`, because systemd would restart a killed
-        // process at once.
+    /// Asks the user to kill or to restart a replica. Waits until a health check shows that the user has done so, and
+    /// fails after [`USER_TIMEOUT`].
+    async fn wait_for_user(&self, id: ReplicaId, verb: Verb) -> Result<()> {
+        let should_run = verb == Verb::Restart;
+        // With systemd the user must use `stop`, because systemd would restart a killed process at once.
         let (compose, systemd) = if should_run { ("start", "start") } else { ("kill", "stop") };
-        self.console.text(&format!(
-            "Now {compose} replica {id} in another terminal. With Docker Compose:\n\
-             $ docker compose {compose} order-{id}\n\
-             With systemd:\n\
-             $ sudo systemctl {systemd} bazaar-order-raft@{id}"
-        ));
+        self.console.text(&format!("Now {compose} replica {id} in another terminal, with one of these:")).await?;
+        let commands = format!("docker compose {compose} order-{id}\nsudo systemctl {systemd} bazaar-order-raft@{id}");
+        self.console.output(&commands).await?;
         let replica = self.replica(id)?;
         let deadline = Instant::now() + USER_TIMEOUT;
         while replica.health().await.is_ok() != should_run {
@@ -350,8 +355,7 @@ impl Tour<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.console.output(&format!("replica {id} {}", if should_run { "answers" } else { "is down" }));
-        Ok(())
+        self.console.output(&format!("replica {id} {}", if should_run { "answers" } else { "is down" })).await
     }
 }
 
@@ -364,13 +368,6 @@ fn buy_arguments<'a>(stock: &'a StockName, quantity: &'a str, key: &'a Idempoten
     } else {
         vec!["buy", stock, quantity, "--key", key.as_str()]
     }
-}
-
-/// The arguments of `bazaar query`. A name that begins with a hyphen comes after `--`, so that it is not taken for a
-/// flag.
-fn query_arguments(stock: &StockName) -> Vec<&str> {
-    let stock = stock.as_str();
-    if stock.starts_with('-') { vec!["query", "--", stock] } else { vec!["query", stock] }
 }
 
 /// An idempotency key for the next trade, made from the index of the last log entry. The key is short enough to read,

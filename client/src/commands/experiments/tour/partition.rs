@@ -1,16 +1,19 @@
 //! Chapter 5 of the tour, which shows what becomes of a log entry that an isolated leader cannot commit.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use bazaar_protocol::{
     ReplicaId,
     api::Health,
-    status::{events::EventDetails, raft_view::EntryView},
+    status::{
+        failover::{Action, Step},
+        raft_view::EntryView,
+    },
 };
 use bazaar_shop::IdempotencyKey;
 
-use super::{Tour, buy_arguments, chapters::find_entry, key_after};
+use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
 use crate::{
-    api::admin::wait_healthy,
+    api::{admin::wait_healthy, election},
     local_cluster::{Name, Verb, command_line, fault_guard::FaultGuard},
 };
 
@@ -25,31 +28,35 @@ impl Tour<'_> {
     /// reach the log of that leader, reconnects the leader and tries again.
     pub(super) async fn cut_the_network(&mut self) -> Result<()> {
         let Some(guard) = self.guard else {
-            self.console.text(&format!("== {TITLE}\nSkipped: only the replicas of 'bazaar cluster' can be isolated."));
-            return Ok(());
+            self.console.text(&format!("== {TITLE}")).await?;
+            return self.console.text("Skipped: only the replicas of 'bazaar cluster' can be isolated.").await;
         };
-        let introduction = "This time the leader keeps running, but its messages no longer reach the other replicas.\n\
-                            Nobody tells it so. We buy at once, while it still believes that it leads.";
+        let introduction = "This time the leader keeps running, but its heartbeats and entries no longer reach the other \
+                            replicas. Nobody tells it so. We buy at once, without waiting for an election.";
         self.console.chapter(TITLE, introduction).await?;
         for _ in 0..ATTEMPTS_MAX {
             let id = wait_healthy(&self.replicas).await?;
             let old = self.replica(id)?.health().await?;
             let log_end = old.last_log_index.unwrap_or(0);
             let key = key_after(log_end);
-            self.console.command(&command_line(Verb::Isolate, Name::Replica(id)));
-            self.console.output(&guard.inject(id, Verb::Isolate).await?);
-            self.successful_bazaar(&buy_arguments(&self.stock, QUANTITY, &key)).await?;
+            let trade = buy_arguments(&self.stock, QUANTITY, &key);
+            let cut = guard.inject(id, Verb::Isolate).await?;
+            let Finished { code, output } = self.run_unseen(&trade).await?;
+            self.show_fault(Verb::Isolate, id, &cut).await?;
+            ensure!(code == 0, "'{}' failed: {output}", self.command_line(&trade));
+            self.show_failover(self.leader().await?.term, Some(cut.at)).await?;
+            self.console.command(&self.command_line(&trade)).await?;
+            self.console.output(&output).await?;
             let order = self.order_of(&key).await?;
             self.acknowledged.push(order.into());
             if let Some(entry) = find_entry(self.replica(id)?, &key, log_end).await? {
                 return self.follow_the_entry(guard, &old, &entry, &key).await;
             }
-            self.console
-                .text(&format!("Replica {id} had already noticed the silence, and refused the trade. We try again."));
+            let missed = format!("Replica {id} had already noticed the silence, and refused the trade. We try again.");
+            self.console.text(&missed).await?;
             self.heal(guard, id).await?;
         }
-        self.console.text("This machine is too busy to send a trade in time. The tour goes on with the next chapter.");
-        Ok(())
+        self.console.text("This machine is too busy to send a trade in time. The tour goes on.").await
     }
 
     /// Shows how the new leader overwrites `stranded`, the log entry that the isolated leader could not commit, when
@@ -64,58 +71,51 @@ impl Tour<'_> {
     ) -> Result<()> {
         let Health { id, term, .. } = *old;
         let index = stranded.index;
-        self.console.text("The trade succeeded after a pause. This is what happened meanwhile.");
-        self.show_log(id, index, 3).await?;
-        self.console.text(&format!(
-            "Replica {id} got the trade first, and added it to its log as entry {index}. Alone, it is no majority, so\n\
-             it could not commit the entry. It neither executed the trade nor answered."
-        ));
-
         let new = self.leader().await?;
-        self.show_elections(term).await;
-        self.show_log(new.id, index, 3).await?;
         self.console.text(&format!(
-            "The others heard nothing from their leader, and elected replica {} in term {}. So two replicas call\n\
-             themselves the leader, but in different terms, and only the new one has a majority. The frontend trusts\n\
-             the highest term, and sent the trade there again. The logs now disagree about entry {index}.",
-            new.id, new.term
-        ));
+            "Two replicas now call themselves the leader, but in different terms, and only replica {} has a majority. \
+             The trade went to replica {id} first, and got no answer. The frontend trusts the highest term, and sent it \
+             again. Compare the two logs.",
+            new.id
+        ))
+        .await?;
+        self.console.pause().await?;
+        self.show_log(id, index, 2).await?;
+        self.show_log(new.id, index, 2).await?;
+        self.console.text(&format!(
+            "The logs disagree about entry {index}. Replica {id} added the trade there. Alone, it is no majority, so it \
+             could not commit the entry, and did not execute it. Now we end the cut."
+        ))
+        .await?;
 
         self.console.pause().await?;
         self.heal(guard, id).await?;
-        self.show_events(|replica, event| {
-            let is_about_return =
-                matches!(event.details, EventDetails::SteppedDown { .. } | EventDetails::Truncated { .. });
-            replica == id && event.term > term && is_about_return
-        })
-        .await;
-        self.show_log(id, index, 3).await?;
+        if let Some(failover) = election::failover_to(new.term, &self.replicas).await {
+            let is_return = |step: &&Step| matches!(step.action, Action::SteppedDown { .. } | Action::Truncated { .. });
+            let steps: Vec<String> = failover.steps.iter().filter(is_return).map(ToString::to_string).collect();
+            self.console.text("The events at /admin/raft show what followed:").await?;
+            self.console.output(&steps.join("\n")).await?;
+        }
+        self.show_log(id, index, 2).await?;
         let now = self.replica(id)?.log(index - 1, 1).await?.pop().context("the log has lost its end")?;
         self.promise(
             "an entry without a majority is overwritten",
             !stranded.committed && now.term > term,
             format!("entry {index} of replica {id} was from term {term}, and is now from term {}", now.term),
         );
-        self.console.text(&format!(
-            "Replica {id} saw the higher term, and stepped down. The new leader overwrote its entry {index}.\n\
-             That is safe: the entry was never committed, so no client had been told of it."
-        ));
-
-        self.bazaar(&["order", "--key", key.as_str()]).await?;
         let number = self.order_of(key).await?.number;
         self.console.text(&format!(
-            "The trade was in the logs of two leaders, and made one order: number {number}. \
-             Only committed entries are\n\
-             executed. If both had been committed, the second would have found its key used, and bought nothing.\n\
-             The last chapter checks that no key has two orders."
-        ));
-        Ok(())
+            "Overwriting entry {index} is safe: it was never committed, so no client had been told of it. The trade was \
+             in the logs of two leaders, and made one order, number {number}. Only committed entries are executed. If \
+             both had been committed, the second would have found its key used, and bought nothing."
+        ))
+        .await
     }
 
     /// Reconnects an isolated replica, and waits until it has applied the entries that the leader's log has now.
     async fn heal(&self, guard: &FaultGuard, id: ReplicaId) -> Result<()> {
-        self.console.command(&command_line(Verb::Heal, Name::Replica(id)));
-        self.console.output(&guard.restore(id).await?);
+        self.console.command(&command_line(Verb::Heal, Name::Replica(id))).await?;
+        self.console.output(&guard.restore(id).await?).await?;
         let log_end = self.log_end().await?;
         wait_healthy(&self.replicas).await?;
         self.replica(id)?.wait_applied(log_end).await

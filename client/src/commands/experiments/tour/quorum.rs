@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bazaar_protocol::ReplicaId;
 
-use super::{Tour, buy_arguments, key_after};
-use crate::{api::admin::wait_healthy, output::exit::Exit};
+use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
+use crate::{api::admin::wait_healthy, local_cluster::Verb, output::exit::Exit};
 
 const QUANTITY: &str = "2";
 /// How long to retry the trade after a majority is running again.
@@ -21,26 +21,46 @@ impl Tour<'_> {
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Without {} of {} replicas, the leader cannot commit anything. \
-             So the next trade gets no result: its entry\n\
-             may be committed later, or be overwritten. When a majority is back, we retry it with the same key.",
+            "Without {} of {} replicas, the leader cannot commit anything. We kill them, and buy at once. The frontend \
+             tries until its deadline, so this takes a while.",
             victims.len(),
             ids.len()
         );
         self.console.chapter("6 of 7: Lose the majority", &introduction).await?;
-        let key = key_after(self.log_end().await?);
-        for id in &victims {
-            self.kill(*id).await?;
-        }
+        let log_end = self.log_end().await?;
+        let key = key_after(log_end);
         let stock = self.stock;
         let trade = buy_arguments(&stock, QUANTITY, &key);
-        let code = self.bazaar(&trade).await?;
-        self.bazaar(&["status"]).await?;
+        let mut kills = Vec::new();
+        for id in &victims {
+            kills.extend(self.kill(*id).await?.map(|outcome| (*id, outcome)));
+        }
+        // The leader soon notices that it is alone, so the trade does not wait for the printing.
+        let show_commands = async {
+            for (id, outcome) in &kills {
+                self.show_fault(Verb::Kill, *id, outcome).await?;
+            }
+            self.console.command(&self.command_line(&trade)).await
+        };
+        let (Finished { code, output }, ()) = tokio::try_join!(self.run_unseen(&trade), show_commands)?;
+        self.console.output(&output).await?;
         self.promise(
             "no trade is acknowledged without a majority",
             [Exit::Unavailable, Exit::Unknown].iter().any(|exit| i32::from(exit.code()) == code),
             format!("the trade ended with exit code {code}"),
         );
+
+        let entry = find_entry(self.replica(leader)?, &key, log_end).await?;
+        let told = match &entry {
+            Some(entry) => {
+                self.show_log(leader, entry.index, 1).await?;
+                "Only the leader has this entry, so it is not committed. It may be committed later, or be overwritten, \
+                 and so the outcome of the trade is unknown."
+            }
+            None => "The leader had already missed the answers to its heartbeats, and kept the trade out of its log.",
+        };
+        self.console.text(&format!("{told} We bring a majority back, and retry with the same key.")).await?;
+        self.console.pause().await?;
 
         let (first, rest) = victims.split_first().expect("at least one replica was killed");
         self.restart(*first).await?;
@@ -53,12 +73,15 @@ impl Tour<'_> {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let order = self.order_of(&key).await?;
-        self.successful_bazaar(&trade).await?;
+        if let Some(entry) = entry {
+            self.show_log(leader, entry.index, 1).await?;
+        }
+        let retry = self.run_unseen(&trade).await?;
         let number = order.number;
         let retried = self.order_of(&key).await?.number;
         self.promise(
             "an unknown outcome can be retried safely",
-            retried == number,
+            retry.code == 0 && retried == number,
             format!("the trade is order {number}, after another retry it is order {retried}"),
         );
         self.acknowledged.push(order.into());
@@ -66,8 +89,7 @@ impl Tour<'_> {
             self.restart(*id).await?;
         }
         wait_healthy(&self.replicas).await?;
-        self.console.text(&format!("The retry returned order {number}, and another retry returned the same order."));
-        Ok(())
+        self.console.text(&format!("The trade made order {number}, and every retry returns that order.")).await
     }
 }
 

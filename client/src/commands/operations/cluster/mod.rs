@@ -20,6 +20,7 @@ use serde::Serialize;
 
 use self::start::StartArgs;
 use crate::{
+    api::election::{self, Aftermath},
     commands::operations::{status, status::StatusReport},
     context::Context,
     local_cluster::{
@@ -62,7 +63,7 @@ enum ClusterCommand {
     /// Show all processes and the state of the cluster.
     #[command(after_help = "Examples:\n  bazaar cluster status")]
     Status,
-    /// Kill a process (SIGKILL).
+    /// Kill a process (SIGKILL). If it was the leader, show the election that follows.
     #[command(after_help = "Examples:\n  bazaar cluster kill leader\n  bazaar cluster kill 2")]
     Kill {
         #[arg(help = format!("The process: {TARGETS}"))]
@@ -167,12 +168,51 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
     }
 }
 
-/// Kills, pauses or otherwise acts on one process, and prints the result. After a fault, it also prints how to undo it.
+/// The report of a command that has acted on one process.
+#[derive(Debug, Default, Serialize)]
+struct Acted {
+    done: String,
+    /// The steps of the election, if the command has taken the leader away.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failover: Vec<election::Line>,
+    /// Why the cluster accepts no trades now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
+}
+
+impl Report for Acted {
+    fn to_text(&self, _colour: bool) -> String {
+        let steps = Some(election::text(&self.failover)).filter(|steps| !steps.is_empty());
+        [Some(self.done.clone()), steps, self.problem.clone()].into_iter().flatten().collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Kills, pauses or otherwise acts on one process, and prints the result. After the fault of a replica, it also prints
+/// what the others did about it, and how to undo it.
 async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
-    let done = printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
-    printer.print(&Done { done });
+    // A signal also works without a valid configuration. The command then cannot ask the other replicas.
+    let is_fault = matches!(verb, Verb::Kill | Verb::Pause | Verb::Isolate | Verb::Stop);
+    let observer = cluster.connected().ok().filter(|_| is_fault && matches!(name, Name::Replica(_)));
+    let outcome = printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
+    let mut report = Acted { done: outcome.message, ..Acted::default() };
+    if let Some(observer) = observer {
+        match printer.wait_for("an election", observer.aftermath(name, outcome.at)).await {
+            Ok(Aftermath::SameLeader) | Err(_) => {}
+            Ok(Aftermath::Failover(failover)) => report.failover = election::lines(&failover, outcome.at),
+            Ok(Aftermath::NoMajority { left, voters }) => {
+                let needed = voters / 2 + 1;
+                report.problem = Some(format!(
+                    "no majority is left: {left} of {voters} replicas, but {needed} are needed to elect or commit"
+                ));
+            }
+            Ok(Aftermath::NoLeader) => {
+                report.problem = Some(format!("no leader was elected; see: {}", advice::command("cluster status")));
+            }
+        }
+    }
+    printer.print(&report);
     match verb {
         Verb::Kill => print_hint(&format!("restart it with: {}", command_line(Verb::Restart, name))),
         Verb::Pause => print_hint(&format!("resume it with: {}", command_line(Verb::Resume, name))),

@@ -41,7 +41,7 @@ use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role, leases::HolderStatus},
     config::ClusterConfig,
-    status::health::{ClusterHealth, ClusterState, ReplicaReport, assess, is_removed, newest_leader},
+    status::health::{Absence, ClusterHealth, ClusterState, ReplicaReport, assess, is_removed, newest_leader},
 };
 use clap::Args;
 use comfy_table::Cell;
@@ -85,7 +85,7 @@ pub struct ReplicaRow {
     pub health: Option<Health>,
     pub unreachable: Option<String>,
     #[serde(skip)]
-    is_denied: bool,
+    absence: Option<Absence>,
     /// Whether the replica was removed from the cluster but still believes that it votes.
     pub removed: bool,
     /// The number of entries in the leader's log that the replica has not applied.
@@ -252,8 +252,7 @@ impl Report for StatusReport {
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
     let Some(health) = row.health.as_ref().filter(|health| !health.is_damaged()) else {
-        let absent = if row.is_denied { wording::NOT_PERMITTED } else { "down" };
-        let state = row.health.as_ref().map_or(absent.into(), Health::role_name);
+        let state = row.absence.as_ref().map_or("damaged", Absence::state);
         return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
@@ -353,8 +352,8 @@ impl ReplicaRow {
             id: report.id,
             address,
             health: report.health.as_ref().ok().cloned(),
-            unreachable: report.health.as_ref().err().cloned(),
-            is_denied: report.is_denied,
+            unreachable: report.health.as_ref().err().map(|why| why.reason().to_owned()),
+            absence: report.health.as_ref().err().cloned(),
             removed: false,
             lag_entries: leader_last.zip(applied).map(|(leader, own)| leader.saturating_sub(own)),
             lag_ms: None,
@@ -374,7 +373,7 @@ mod tests {
             "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
             "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
         });
-        ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), is_denied: false, leads_for: None }
+        ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
     }
 
     #[test]
@@ -391,7 +390,7 @@ mod tests {
             lag_ms: Some(100_000),
             ..ReplicaRow::new(&report, format!("192.168.100.10{id}:16006"), Some(9))
         };
-        let down = ReplicaReport { id: 2, health: Err("refused".into()), is_denied: false, leads_for: None };
+        let down = ReplicaReport { id: 2, health: Err(Absence::Down("refused".into())), leads_for: None };
         let mut status = StatusReport {
             replicas: vec![row(1, report(1, 123_456_789)), row(2, down)],
             digest_number: 123_456_789,

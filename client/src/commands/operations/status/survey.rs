@@ -8,7 +8,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends::find,
-        health::{ReplicaReport, newest_leader, voters},
+        health::{Absence, ReplicaReport, newest_leader, voters},
     },
 };
 use bazaar_server::Caller;
@@ -107,8 +107,12 @@ fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Healt
 
 /// Turns the response of replica `id` to a health request into the report from which the cluster's state is assessed.
 fn report(id: ReplicaId, health: Result<Health, Failure>) -> ReplicaReport {
-    let is_denied = health.as_ref().err().and_then(outage) == Some(Outage::NotPermitted);
-    ReplicaReport { id, is_denied, health: health.map_err(|failure| reason(&failure)), leads_for: None }
+    let absence = |failure: Failure| match outage(&failure) {
+        Some(Outage::NotPermitted) => Absence::Denied(reason(&failure)),
+        Some(Outage::Silent) => Absence::Silent(reason(&failure)),
+        _ => Absence::Down(reason(&failure)),
+    };
+    ReplicaReport { id, health: health.map_err(absence), leads_for: None }
 }
 
 /// Asks a ready leader for the members and their lag. Returns an empty list if there is none, or if the request fails.

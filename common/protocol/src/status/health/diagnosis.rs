@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    FrontendReport, ReplicaReport,
+    Absence, FrontendReport, ReplicaReport,
     findings::{Diagnosis, Finding, Process, Verdict},
     is_removed, is_voter, leader_among, main_cluster, voters_according_to,
 };
@@ -43,7 +43,11 @@ pub(super) fn diagnose<'a>(
         Some(leader) if leader.ready && replicas.voters.len() >= replicas.quorum() => {
             replicas.with_ready_leader(leader, catalog, frontends)
         }
-        _ if replicas.absent.iter().any(|finding| matches!(finding, Finding::Denied { .. })) => {
+        _ if replicas
+            .absent
+            .iter()
+            .any(|finding| matches!(finding, Finding::Absent { why: Absence::Denied(_), .. })) =>
+        {
             // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
             // replica can be asked, the caller's credentials are wrong, and the command must fail.
             let verdict = match frontends.iter().find(|frontend| frontend.takes_trades) {
@@ -203,8 +207,7 @@ impl<'a> Replicas<'a> {
 fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a String>) -> Result<&'a Health, Finding<'a>> {
     let id = report.id;
     match (&report.health, main) {
-        (Err(reason), _) if report.is_denied => Err(Finding::Denied { id, reason }),
-        (Err(reason), _) => Err(Finding::Down { id, reason }),
+        (Err(why), _) => Err(Finding::Absent { id, why }),
         (Ok(Health { cluster_id: Some(own), .. }), Some(main)) if own != main => {
             Err(Finding::OtherCluster { id, own, main })
         }

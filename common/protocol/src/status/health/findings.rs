@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Blocker, ClusterState};
+use super::{Absence, Blocker, ClusterState};
 use crate::{ReplicaId, api::Health};
 
 /// Everything that the sentence about a cluster says. The texts in it are borrowed from the reports of the processes.
@@ -44,10 +44,8 @@ pub(super) enum Verdict<'a> {
 /// One fact about a process that the operator should know.
 #[derive(Clone, Copy)]
 pub(in crate::status) enum Finding<'a> {
-    /// The replica did not respond.
-    Down { id: ReplicaId, reason: &'a str },
-    /// The replica runs, but the replica or the caller did not accept the other's credentials.
-    Denied { id: ReplicaId, reason: &'a str },
+    /// The replica did not report its health.
+    Absent { id: ReplicaId, why: &'a Absence },
     /// The replica has the data of the cluster `own`, while most replicas belong to `main`.
     OtherCluster { id: ReplicaId, own: &'a str, main: &'a str },
     /// A problem that a replica has observed in itself or in another replica, in the observer's words.

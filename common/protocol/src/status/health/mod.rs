@@ -26,7 +26,7 @@
 //! ```text
 //! reports    replica 1 refuses connections; replica 2 follows replica 3; replica 3 leads term 7 and is ready
 //! verdict    Trading, with 0 spare replicas: 2 replicas work, and the quorum is 2
-//! findings   Down, for replica 1
+//! findings   Absent, for replica 1
 //! sentence   Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
 //! ```
 //!
@@ -68,12 +68,42 @@ pub enum ClusterState {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicaReport {
     pub id: ReplicaId,
-    /// The health, or why the replica did not respond.
-    pub health: Result<Health, String>,
-    /// Whether the request failed because the replica or the caller did not accept the credentials of the other.
-    pub is_denied: bool,
+    pub health: Result<Health, Absence>,
     /// If the replica is the leader: the time since its election, if the caller knows it.
     pub leads_for: Option<Duration>,
+}
+
+/// Why a process did not report its health. Where there is a text, it says how the request failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Absence {
+    /// The process refuses connections, or something else answers at its address.
+    Down(String),
+    /// The process has not answered in time. It may hang or be slow, or the network may be interrupted.
+    Silent(String),
+    /// The operating system has stopped the process. Only a caller on the same machine can know that.
+    Paused,
+    /// The process or the caller did not accept the credentials of the other.
+    Denied(String),
+}
+
+impl Absence {
+    /// The state of the process, in place of its role.
+    pub fn state(&self) -> &'static str {
+        match self {
+            Self::Down(_) => "down",
+            Self::Silent(_) => "silent",
+            Self::Paused => "paused",
+            Self::Denied(_) => "not permitted",
+        }
+    }
+
+    /// How the request failed.
+    pub fn reason(&self) -> &str {
+        match self {
+            Self::Down(reason) | Self::Silent(reason) | Self::Denied(reason) => reason,
+            Self::Paused => "paused",
+        }
+    }
 }
 
 /// What is known about a frontend.

@@ -15,7 +15,7 @@ fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaRepor
         orders: 9,
         ..Health::new(id, role)
     };
-    ReplicaReport { id, health: Ok(health), is_denied: false, leads_for: None }
+    ReplicaReport { id, health: Ok(health), leads_for: None }
 }
 
 fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
@@ -27,7 +27,7 @@ fn ready() -> [FrontendReport; 1] {
 }
 
 fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
-    ReplicaReport { id, health: Err(reason.into()), is_denied: false, leads_for: None }
+    ReplicaReport { id, health: Err(Absence::Down(reason.into())), leads_for: None }
 }
 
 fn follower(id: ReplicaId) -> ReplicaReport {
@@ -71,7 +71,7 @@ fn a_lost_replica_degrades_the_cluster_and_is_named() {
 
 #[test]
 fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
-    let refusing = |id| ReplicaReport { is_denied: true, ..down(id, "not permitted") };
+    let refusing = |id| ReplicaReport { health: Err(Absence::Denied("not permitted".into())), ..follower(id) };
     let reports = [follower(1), follower(2), refusing(3)];
     let found = assess(&reports, None, &ready());
     assert_eq!(found.sentence, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
@@ -86,10 +86,11 @@ fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
 
 #[test]
 fn less_than_a_quorum_is_unavailable() {
-    let found = assess(&[follower(1), down(2, "refused"), down(3, "timeout")], None, &ready());
+    let silent = ReplicaReport { health: Err(Absence::Silent("timeout".into())), ..follower(3) };
+    let found = assess(&[follower(1), down(2, "refused"), silent], None, &ready());
     assert_eq!(
         found.sentence,
-        "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is down (timeout)"
+        "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is silent (timeout)"
     );
     assert_eq!(found.state, ClusterState::Unavailable);
 }

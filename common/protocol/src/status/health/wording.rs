@@ -2,7 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use super::findings::{Diagnosis, Finding, Process, Verdict};
+use super::{
+    Absence,
+    findings::{Diagnosis, Finding, Process, Verdict},
+};
 
 /// Returns one line with the state, the verdict and the findings.
 pub(super) fn sentence(diagnosis: &Diagnosis<'_>) -> String {
@@ -54,8 +57,13 @@ fn headline(verdict: Verdict<'_>) -> Option<String> {
 impl fmt::Display for Finding<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Down { id, reason } => write!(f, "replica {id} is down ({reason})"),
-            Self::Denied { id, reason } => write!(f, "replica {id}: {reason}"),
+            Self::Absent { id, why } => match why {
+                Absence::Down(reason) | Absence::Silent(reason) => {
+                    write!(f, "replica {id} is {} ({reason})", why.state())
+                }
+                Absence::Paused => write!(f, "replica {id} is paused"),
+                Absence::Denied(reason) => write!(f, "replica {id}: {reason}"),
+            },
             Self::OtherCluster { id, own, main } => {
                 write!(f, "replica {id} is down (its data belongs to cluster {own}, not to {main})")
             }

@@ -1,0 +1,96 @@
+//! Finds out what the replicas did after one of them was taken away, and puts that into a few lines.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bazaar_protocol::{
+    api::{Health, Role},
+    status::failover::{Failover, History, Step, UnixMs},
+};
+use futures::future::join_all;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::admin::Replica;
+use crate::output::exit::Failure;
+
+/// How long to wait for a new leader. An election on slow disks takes a few seconds.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What followed a fault.
+#[derive(Debug)]
+pub enum Aftermath {
+    /// The leader is the same as before the fault.
+    SameLeader,
+    Failover(Failover),
+    /// Only `left` of the `voters` can still work together.
+    NoMajority {
+        left: usize,
+        voters: usize,
+    },
+    /// A majority is left, but had no leader after [`ELECTION_TIMEOUT`].
+    NoLeader,
+}
+
+/// The time of this machine's clock, which the events of local replicas also use.
+pub fn now() -> UnixMs {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0
+}
+
+/// Waits until the `survivors` of a fault at the time `since` have a leader, or cannot get one. `voters` is the number
+/// of voting replicas, in case no survivor reports it.
+pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> Aftermath {
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    while Instant::now() < deadline {
+        let healths = join_all(survivors.iter().map(Replica::health)).await;
+        let members = healths.iter().flatten().map(|health| health.voters.len()).filter(|count| *count > 0);
+        let voters = members.max().unwrap_or(voters);
+        let left = healths.iter().filter(|health| may_vote(health)).count();
+        if left <= voters / 2 {
+            return Aftermath::NoMajority { left, voters };
+        }
+        let is_leading = |health: &&Health| health.role == Role::Leader && health.ready && !health.isolated;
+        if let Some(leader) = healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term) {
+            // Event times are rounded down, so an election may seem to precede its cause.
+            match failover_to(leader.term, survivors).await.filter(|failover| failover.elected >= since.floor()) {
+                None => return Aftermath::SameLeader,
+                Some(failover) if failover.ready().is_some() => return Aftermath::Failover(failover),
+                // The leader records that it is ready a moment after it has become so.
+                Some(_) => {}
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Aftermath::NoLeader
+}
+
+/// Whether a replica with this response can help to elect a leader. One that is slow or has just started still can.
+fn may_vote(health: &Result<Health, Failure>) -> bool {
+    health.as_ref().map_or(true, |health| !health.isolated && !matches!(health.role, Role::Learner | Role::Joining))
+}
+
+/// The failover that began `term`, from the events of those `replicas` that answer.
+pub async fn failover_to(term: u64, replicas: &[Replica]) -> Option<Failover> {
+    let views = join_all(replicas.iter().map(Replica::raft)).await;
+    Failover::all(&History::of(views.iter().flatten())).into_iter().find(|failover| failover.term == term)
+}
+
+/// A step of a failover, as commands print it.
+#[derive(Debug, Clone, Serialize)]
+pub struct Line {
+    /// Milliseconds since the fault.
+    after_ms: u64,
+    what: String,
+}
+
+/// The steps of a failover, with their times counted from the fault at `since`.
+pub fn lines(failover: &Failover, since: UnixMs) -> Vec<Line> {
+    let line = |step: &Step| Line { after_ms: (step.at - since).max(0.0).round() as u64, what: step.to_string() };
+    failover.steps.iter().map(line).collect()
+}
+
+/// Formats steps as a table without a final newline.
+pub fn text(lines: &[Line]) -> String {
+    let rows: Vec<String> = lines.iter().map(|Line { after_ms, what }| format!("{after_ms:>5} ms  {what}")).collect();
+    rows.join("\n")
+}

@@ -1,0 +1,433 @@
+//! The account of a failover: who noticed it, who voted for whom, and who won.
+//!
+//! Each replica records only its own part of an election. [`Failover::all`] puts the events of several replicas together
+//! into a list of steps. `bazaar cluster kill`, `bazaar failover`, the tour and the dashboard all show these steps, so
+//! they tell the same story.
+//!
+//! # Which events belong to a failover
+//!
+//! The term decides, and not the time. A failover covers the terms after that of the old leader, up to that of the new
+//! one. Pre-votes are left out, because they begin no term: a replica that is cut off asks for the next term again and
+//! again, and the answers have nothing to do with the election that really begins this term later.
+//!
+//! # The order of the steps
+//!
+//! Sorting by time could put an effect before its cause. Times are rounded down to milliseconds and come from several
+//! clocks, and a candidate records its candidacy only after it has stored its own vote. So the steps of the election are
+//! sorted by cause and effect, and a step that was recorded later than its effect gets the time of that effect.
+//!
+//! # Example
+//!
+//! ```text
+//!    2 ms  replica 2 noticed that the leader, replica 3, has exited
+//!    4 ms  replica 2 began term 8 as a candidate, and asked for votes
+//!    4 ms  replica 1 voted for replica 2
+//!    5 ms  replica 2 was elected, and leads term 8
+//!    8 ms  replica 2 committed its first entry, and accepts trades
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    events::{EventDetails, RaftEvent, Refusal},
+    raft_view::RaftView,
+};
+use crate::ReplicaId;
+
+/// Milliseconds since 1970, with fractions.
+pub type UnixMs = f64;
+
+/// A vote for the winner comes before the election, unless it was recorded more than this long after it. Less than that
+/// can be the difference between two clocks. A replica that was paused votes much later.
+const CLOCK_SKEW_MS_MAX: f64 = 100.0;
+
+/// The events of several replicas. Those of each replica are in the order in which it recorded them.
+#[derive(Debug, Clone, Default)]
+pub struct History<'a>(Vec<(ReplicaId, &'a RaftEvent)>);
+
+impl<'a> History<'a> {
+    /// Collects the events of the replicas that have reported their Raft state.
+    pub fn of(views: impl IntoIterator<Item = &'a RaftView>) -> Self {
+        views.into_iter().flat_map(|view| view.events.iter().map(|event| (view.id, event))).collect()
+    }
+
+    /// The leader of each term that is known to have had one. Its followers know it too, so the leader's own events may
+    /// be missing.
+    pub fn leaders(&self) -> BTreeMap<u64, ReplicaId> {
+        let leader_in = |(replica, event): &(ReplicaId, &RaftEvent)| match event.details {
+            EventDetails::Elected => Some((event.term, *replica)),
+            EventDetails::LeaderChanged { leader: Some(leader) }
+            | EventDetails::SteppedDown { successor: Some(leader) }
+            | EventDetails::LeaderLost { leader, .. } => Some((event.term, leader)),
+            _ => None,
+        };
+        self.0.iter().filter_map(leader_in).collect()
+    }
+
+    /// The events of one replica, oldest first.
+    fn of_replica(&self, replica: ReplicaId) -> impl DoubleEndedIterator<Item = &'a RaftEvent> {
+        self.0.iter().filter(move |(id, _)| *id == replica).map(|(_, event)| *event)
+    }
+}
+
+impl<'a> FromIterator<(ReplicaId, &'a RaftEvent)> for History<'a> {
+    fn from_iter<I: IntoIterator<Item = (ReplicaId, &'a RaftEvent)>>(events: I) -> Self {
+        Self(events.into_iter().collect())
+    }
+}
+
+/// One change of the leader.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Failover {
+    pub old_leader: ReplicaId,
+    pub old_term: u64,
+    /// The new leader. It can be the old one, elected again.
+    pub leader: ReplicaId,
+    pub term: u64,
+    /// When the new leader won the election.
+    pub elected: UnixMs,
+    /// The replicas that took part in the election, and were in the old leader's term until then.
+    pub followers: BTreeSet<ReplicaId>,
+    /// What was recorded, oldest first.
+    pub steps: Vec<Step>,
+}
+
+/// One thing that happened during a failover. `Display` describes it in one sentence.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Step {
+    pub at: UnixMs,
+    /// The replica that acted. For a step of the frontend, the replica to which it sends trades, or no longer does.
+    pub replica: ReplicaId,
+    pub action: Action,
+}
+
+/// What a replica or a frontend did in a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// `bazaar cluster isolate` cut the old leader off.
+    Isolated,
+    /// A follower found its leader gone.
+    Noticed {
+        leader: ReplicaId,
+        exited: bool,
+    },
+    /// The leader asked another replica to take over.
+    Transferred {
+        to: ReplicaId,
+        reason: String,
+    },
+    /// The replica began a term as a candidate.
+    Stood {
+        term: u64,
+    },
+    Voted {
+        candidate: ReplicaId,
+        term: u64,
+    },
+    Refused {
+        candidate: ReplicaId,
+        term: u64,
+        refusal: Refusal,
+    },
+    Elected {
+        term: u64,
+    },
+    /// The new leader has committed an entry of its own term.
+    Ready,
+    /// The cut of the old leader has ended.
+    Healed,
+    /// The process of the old leader has started again.
+    Restarted,
+    /// The old leader has learned of a higher term.
+    SteppedDown {
+        term: u64,
+    },
+    /// The replica removed these entries from its log.
+    Truncated {
+        first: u64,
+        last: u64,
+    },
+    /// The frontend got no more answers to its trades.
+    TradesStalled,
+    /// The frontend gave up on the old leader.
+    RouteLost,
+    /// The frontend found the new leader.
+    RouteFound,
+    /// The frontend got the first answer to a trade from the new leader.
+    TradeAnswered,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let replica = format_args!("replica {}", self.replica);
+        match &self.action {
+            Action::Isolated => write!(f, "{replica} was cut off from the other replicas"),
+            Action::Noticed { leader, exited } => {
+                let sign = if *exited { "has exited" } else { "is silent" };
+                write!(f, "{replica} noticed that the leader, replica {leader}, {sign}")
+            }
+            Action::Transferred { to, reason } => write!(f, "{replica} asked replica {to} to take over: {reason}"),
+            Action::Stood { term } => write!(f, "{replica} began term {term} as a candidate, and asked for votes"),
+            Action::Voted { candidate, .. } => write!(f, "{replica} voted for replica {candidate}"),
+            Action::Refused { candidate, refusal, .. } => {
+                write!(f, "{replica} refused to vote for replica {candidate}: {refusal}")
+            }
+            Action::Elected { term } => write!(f, "{replica} was elected, and leads term {term}"),
+            Action::Ready => write!(f, "{replica} committed its first entry, and accepts trades"),
+            Action::Healed => write!(f, "{replica} was reconnected"),
+            Action::Restarted => write!(f, "{replica} was started again"),
+            Action::SteppedDown { term } => write!(f, "{replica} learned of term {term}, and became a follower"),
+            Action::Truncated { first, last } if first == last => {
+                write!(f, "{replica} removed entry {first} from its log; the leader overwrites it")
+            }
+            Action::Truncated { first, last } => {
+                write!(f, "{replica} removed entries {first} to {last} from its log; the leader overwrites them")
+            }
+            Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not answer them"),
+            Action::RouteLost => write!(f, "the frontend stopped sending trades to {replica}"),
+            Action::RouteFound => write!(f, "the frontend found the new leader, {replica}"),
+            Action::TradeAnswered => write!(f, "{replica} answered its first trade"),
+        }
+    }
+}
+
+impl Step {
+    /// The step that a replica's event stands for; `None` if failovers have no such step.
+    fn of(replica: ReplicaId, event: &RaftEvent) -> Option<Self> {
+        let action = match event.details.clone() {
+            EventDetails::Isolated => Action::Isolated,
+            EventDetails::LeaderLost { leader, exited } => Action::Noticed { leader, exited },
+            EventDetails::Transferring { to, reason } => Action::Transferred { to, reason },
+            EventDetails::StoodForElection => Action::Stood { term: event.term },
+            EventDetails::Voted { candidate, term, is_pre_vote: false } => Action::Voted { candidate, term },
+            EventDetails::VoteRefused { candidate, term, is_pre_vote: false, refusal } => {
+                Action::Refused { candidate, term, refusal }
+            }
+            EventDetails::Elected => Action::Elected { term: event.term },
+            EventDetails::Ready => Action::Ready,
+            EventDetails::Healed => Action::Healed,
+            EventDetails::Started { .. } => Action::Restarted,
+            EventDetails::SteppedDown { .. } | EventDetails::LeaderChanged { leader: Some(_) } => {
+                Action::SteppedDown { term: event.term }
+            }
+            EventDetails::Truncated { first, last } => Action::Truncated { first, last },
+            _ => return None,
+        };
+        Some(Self { at: event.unix_ms as UnixMs, replica, action })
+    }
+}
+
+/// The parts of an election, each of which causes the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Cause,
+    Candidacy,
+    Answer,
+    Victory,
+    FirstCommit,
+}
+
+impl Failover {
+    /// Returns one failover for each election that its winner has recorded, oldest first. The first election of a
+    /// cluster replaces nobody, and is left out.
+    pub fn all(history: &History<'_>) -> Vec<Self> {
+        let leaders = history.leaders();
+        let mut failovers = Vec::new();
+        for (leader, election) in history.0.iter().filter(|(_, event)| event.is_election()) {
+            let Some((&old_term, &old_leader)) = leaders.range(..election.term).next_back() else { continue };
+            failovers.push(Self {
+                old_leader,
+                old_term,
+                leader: *leader,
+                term: election.term,
+                elected: election.unix_ms as UnixMs,
+                followers: BTreeSet::new(),
+                steps: Vec::new(),
+            });
+        }
+        failovers.sort_by_key(|failover| failover.term);
+        let mut next_election = UnixMs::INFINITY;
+        for failover in failovers.iter_mut().rev() {
+            failover.add_election(history);
+            failover.add_fate_of_old_leader(history, next_election);
+            failover.add_overwritten_entries(history);
+            next_election = failover.elected;
+        }
+        failovers
+    }
+
+    /// Adds a step behind all that did not happen later.
+    pub fn add(&mut self, step: Step) {
+        let place = self.steps.partition_point(|other| other.at <= step.at);
+        self.steps.insert(place, step);
+    }
+
+    /// The time of the first step whose action `is_wanted`.
+    pub fn time_of(&self, is_wanted: impl Fn(&Action) -> bool) -> Option<UnixMs> {
+        self.steps.iter().find(|step| is_wanted(&step.action)).map(|step| step.at)
+    }
+
+    /// When the new leader began to accept trades; `None` if it has not done so yet.
+    pub fn ready(&self) -> Option<UnixMs> {
+        self.time_of(|action| *action == Action::Ready)
+    }
+
+    /// When a follower noticed that the leader was gone, or the leader asked another replica to take over. `None` if a
+    /// timer has started the election, for example after a start of the whole cluster.
+    pub fn caused(&self) -> Option<UnixMs> {
+        self.time_of(|action| matches!(action, Action::Noticed { .. } | Action::Transferred { .. }))
+    }
+
+    /// The time from the first candidacy until the new leader accepted trades.
+    pub fn election(&self) -> RangeInclusive<UnixMs> {
+        let stood = self.time_of(|action| matches!(action, Action::Stood { .. }));
+        // The times are rounded down, so the end may have come up to 1 ms later.
+        stood.unwrap_or(self.elected)..=self.ready().unwrap_or(self.elected) + 1.0
+    }
+
+    /// Divides a pause of trading, which this failover has caused, into its parts. A client can see an answer of the old
+    /// leader late, so a step may seem to lie outside of the pause. The part before or after it is then 0.
+    pub fn split(&self, (begin, end): (UnixMs, UnixMs)) -> Gap {
+        let election = self.election();
+        let [noticed, elected, ready] =
+            [self.caused().unwrap_or(*election.start()), self.elected, self.ready().unwrap_or(self.elected)]
+                .map(|at| at.clamp(begin, end));
+        Gap {
+            total_ms: end - begin,
+            detect_ms: Some(noticed - begin),
+            elect_ms: Some(elected - noticed),
+            first_commit_ms: Some(ready - elected),
+            re_route_ms: Some(end - ready),
+        }
+    }
+
+    /// Adds the cause, the candidacies, the votes and their result.
+    fn add_election(&mut self, history: &History<'_>) {
+        let terms = self.old_term + 1..=self.term;
+        // The steps that led to the first commit, each with the term of its election and its phase.
+        let mut chain = Vec::new();
+        let mut later = Vec::new();
+        for &(replica, event) in &history.0 {
+            let Some(step) = Step::of(replica, event) else { continue };
+            let (term, phase) = match step.action {
+                Action::Noticed { .. } => (event.term + 1, Phase::Cause),
+                Action::Transferred { to, .. } if has_caused_election(history, replica, event, to) => {
+                    (event.term + 1, Phase::Cause)
+                }
+                Action::Stood { term } => (term, Phase::Candidacy),
+                Action::Voted { term, .. } | Action::Refused { term, .. } => (term, Phase::Answer),
+                Action::Elected { term } => (term, Phase::Victory),
+                Action::Ready => (event.term, Phase::FirstCommit),
+                _ => continue,
+            };
+            if !terms.contains(&term) {
+                continue;
+            }
+            let is_late = match step.action {
+                Action::Voted { candidate, .. } if candidate == self.leader => {
+                    step.at > self.elected + CLOCK_SKEW_MS_MAX
+                }
+                Action::Refused { refusal: Refusal::AlreadyWon, .. } => true,
+                _ => phase < Phase::Victory && step.replica != self.leader && step.at > self.elected,
+            };
+            if is_late && phase != Phase::Cause { later.push(step) } else { chain.push((term, phase, step)) }
+        }
+        chain.sort_by_key(|(term, phase, step)| (*term, *phase, step.at as u64));
+        self.steps = chain.into_iter().map(|(_, _, step)| step).collect();
+        let mut effect_at = UnixMs::INFINITY;
+        for step in self.steps.iter_mut().rev() {
+            step.at = step.at.min(effect_at);
+            effect_at = step.at;
+        }
+        let began = effect_at;
+        let was_in_old_term = |replica: &ReplicaId| {
+            let last = history.of_replica(*replica).rfind(|event| (event.unix_ms as UnixMs) < began);
+            *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term)
+        };
+        self.followers = self.steps.iter().map(|step| step.replica).filter(was_in_old_term).collect();
+        for step in later {
+            self.add(Step { at: step.at.max(self.elected), ..step });
+        }
+    }
+
+    /// Adds what the old leader has recorded of its cut and of its return, up to the time `until`.
+    fn add_fate_of_old_leader(&mut self, history: &History<'_>, until: UnixMs) {
+        let began = self.steps.first().map_or(self.elected, |step| step.at);
+        let own = history.of_replica(self.old_leader).filter_map(|event| Step::of(self.old_leader, event));
+        let (before, after): (Vec<Step>, Vec<Step>) = own.partition(|step| step.at < began);
+        // A cut that has ended before the election did not cause it.
+        let is_about_cut = |step: &Step| matches!(step.action, Action::Isolated | Action::Healed | Action::Restarted);
+        let cut = before.into_iter().rfind(is_about_cut).filter(|step| step.action == Action::Isolated);
+        let was_cut = cut.is_some();
+        self.steps.splice(..0, cut);
+        for step in after.into_iter().filter(|step| step.at < until) {
+            match step.action {
+                Action::Healed if was_cut => self.add(step),
+                Action::Restarted => self.add(step),
+                // The old leader has returned. What happens to it afterwards is another story.
+                Action::SteppedDown { term } if (self.old_term + 1..=self.term).contains(&term) => {
+                    // A vote for its successor has said the same, and says it at the right time.
+                    let is_vote =
+                        |other: &Step| other.replica == step.replica && matches!(other.action, Action::Voted { .. });
+                    if !self.steps.iter().any(|other| other.at <= step.at && is_vote(other)) {
+                        self.add(step);
+                    }
+                    return;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Adds the entries that replicas have removed from their logs, so that the new leader could overwrite them.
+    fn add_overwritten_entries(&mut self, history: &History<'_>) {
+        let in_new_term = history.0.iter().filter(|(_, event)| event.term == self.term);
+        let steps = in_new_term.filter_map(|(replica, event)| Step::of(*replica, event));
+        for step in steps.filter(|step| matches!(step.action, Action::Truncated { .. })).collect::<Vec<_>>() {
+            // An old leader steps down before it removes an entry, but can record that a moment later.
+            let stepped_down = self.time_of(|action| matches!(action, Action::SteppedDown { .. }));
+            let earliest = stepped_down.filter(|_| step.replica == self.old_leader).unwrap_or(self.elected);
+            self.add(Step { at: step.at.max(earliest), ..step });
+        }
+    }
+}
+
+/// Whether the `transfer` of `leader` made the replica `to` stand for election. It did not if the leader gave the
+/// transfer up, or if that replica was stopped first.
+fn has_caused_election(history: &History<'_>, leader: ReplicaId, transfer: &RaftEvent, to: ReplicaId) -> bool {
+    let is_since = |event: &&RaftEvent| event.unix_ms >= transfer.unix_ms;
+    let has_failed = history
+        .of_replica(leader)
+        .filter(is_since)
+        .any(|event| event.term == transfer.term && matches!(event.details, EventDetails::TransferFailed { .. }));
+    let first_of_successor = history.of_replica(to).filter(is_since).find(|event| {
+        use EventDetails::{LeaderLost, Started, StoodForElection};
+        matches!(event.details, StoodForElection | Started { .. } | LeaderLost { .. })
+    });
+    !has_failed && first_of_successor.is_some_and(|event| event.details == EventDetails::StoodForElection)
+}
+
+/// A time in which no trade was answered, in milliseconds. The four parts add up to the total. They are `None` if the
+/// leader did not change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Gap {
+    /// From the last response before the pause to the first one after it.
+    pub total_ms: f64,
+    /// From the last response until a replica noticed that it should start an election.
+    pub detect_ms: Option<f64>,
+    /// From then until a replica was elected.
+    pub elect_ms: Option<f64>,
+    /// From the election until the new leader had committed an entry of its own term.
+    pub first_commit_ms: Option<f64>,
+    /// From that commit until a trade was answered.
+    pub re_route_ms: Option<f64>,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+use super::{EventDetails::*, *};
+
+type Recorded = (ReplicaId, u64, u64, EventDetails);
+
+fn voted(candidate: ReplicaId, term: u64) -> EventDetails {
+    Voted { candidate, term, is_pre_vote: false }
+}
+
+/// Replica 3 leads term 7 and is killed, and replica 2 takes over. Each event has its replica, its time and its term.
+fn crash() -> Vec<Recorded> {
+    vec![
+        (1, 100, 7, LeaderChanged { leader: Some(3) }),
+        (2, 100, 7, LeaderChanged { leader: Some(3) }),
+        (2, 9_002, 7, LeaderLost { leader: 3, exited: true }),
+        (1, 9_004, 8, voted(2, 8)),
+        (2, 9_005, 8, StoodForElection),
+        (2, 9_006, 8, Elected),
+        (1, 9_007, 8, LeaderChanged { leader: Some(2) }),
+        (2, 9_009, 8, Ready),
+    ]
+}
+
+fn failovers(mut recorded: Vec<Recorded>) -> Vec<Failover> {
+    recorded.sort_by_key(|(_, unix_ms, ..)| *unix_ms);
+    let events: Vec<_> =
+        recorded.into_iter().map(|(id, unix_ms, term, what)| (id, RaftEvent::new(unix_ms, term, what))).collect();
+    Failover::all(&events.iter().map(|(id, event)| (*id, event)).collect())
+}
+
+/// The steps of the newest failover after the crash and the `other` events.
+fn story(other: Vec<Recorded>) -> Vec<String> {
+    let newest = failovers([crash(), other].concat()).pop().unwrap();
+    newest.steps.iter().map(|step| format!("{} {step}", step.at)).collect()
+}
+
+#[test]
+fn the_survivors_tell_the_whole_election_with_each_cause_before_its_effect() {
+    let expected = [
+        "9002 replica 2 noticed that the leader, replica 3, has exited",
+        "9004 replica 2 began term 8 as a candidate, and asked for votes",
+        "9004 replica 1 voted for replica 2",
+        "9006 replica 2 was elected, and leads term 8",
+        "9009 replica 2 committed its first entry, and accepts trades",
+    ];
+    assert_eq!(story(vec![]), expected);
+    let [found] = &failovers(crash())[..] else { panic!("not one failover") };
+    assert_eq!((found.old_leader, found.old_term, &found.followers), (3, 7, &[1, 2].into()));
+}
+
+#[test]
+fn the_first_election_of_a_cluster_is_no_failover() {
+    assert_eq!(failovers(vec![(3, 90, 1, StoodForElection), (3, 99, 1, Elected)]), []);
+}
+
+#[test]
+fn what_happened_earlier_in_the_old_term_is_left_out() {
+    let refusal = Refusal::HasLeader { leader: 3 };
+    let earlier = vec![
+        (3, 99, 7, Elected),
+        (3, 5_000, 7, VoteRefused { candidate: 1, term: 8, is_pre_vote: true, refusal }),
+        (2, 5_001, 7, Voted { candidate: 1, term: 8, is_pre_vote: true }),
+        (3, 6_000, 7, Isolated),
+        (3, 6_010, 7, Healed),
+        (3, 7_000, 7, Transferring { to: 2, reason: "asked".into() }),
+        (3, 7_500, 7, TransferFailed { reason: "timeout".into() }),
+        (1, 7_600, 7, Truncated { first: 4, last: 4 }),
+    ];
+    assert_eq!(story(earlier), story(vec![]));
+}
+
+#[test]
+fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
+    let transfer = (3, 9_001, 7, Transferring { to: 2, reason: "asked".into() });
+    let mut events = crash();
+    events[2] = transfer;
+    assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));
+    // The whole cluster was stopped before the transfer could take effect.
+    events.push((2, 9_003, 7, Started { starts: 2 }));
+    assert_eq!(failovers(events)[0].caused(), None);
+}
+
+#[test]
+fn an_election_that_failed_belongs_to_the_next_one() {
+    let refusal = Refusal::AlreadyVoted { candidate: 1 };
+    let mut events = crash();
+    events.truncate(3);
+    events.extend([
+        (2, 9_004, 8, StoodForElection),
+        (1, 9_005, 8, VoteRefused { candidate: 2, term: 8, is_pre_vote: false, refusal }),
+        (1, 9_500, 9, StoodForElection),
+        (2, 9_501, 9, voted(1, 9)),
+        (1, 9_502, 9, Elected),
+    ]);
+    let [found] = &failovers(events)[..] else { panic!("not one failover") };
+    assert_eq!((found.leader, found.steps.len(), found.ready()), (1, 6, None));
+}
+
+#[test]
+fn a_vote_from_a_clock_that_is_ahead_comes_before_the_election_and_a_late_vote_after_it() {
+    let steps = story(vec![(4, 9_050, 8, voted(2, 8)), (5, 20_000, 8, voted(2, 8))]);
+    assert_eq!(steps[3], "9006 replica 4 voted for replica 2");
+    assert_eq!(steps[6], "20000 replica 5 voted for replica 2");
+}
+
+#[test]
+fn the_story_of_a_cut_ends_when_the_old_leader_has_returned() {
+    let steps = story(vec![
+        (3, 8_650, 7, Isolated),
+        (3, 12_000, 7, Healed),
+        (3, 12_002, 8, Truncated { first: 41, last: 41 }),
+        (3, 12_003, 8, SteppedDown { successor: Some(2) }),
+        (3, 15_000, 8, Started { starts: 2 }),
+    ]);
+    assert_eq!(steps[0], "8650 replica 3 was cut off from the other replicas");
+    let end = [
+        "12000 replica 3 was reconnected",
+        "12003 replica 3 learned of term 8, and became a follower",
+        "12003 replica 3 removed entry 41 from its log; the leader overwrites it",
+    ];
+    assert_eq!(steps[6..], end);
+}
+
+#[test]
+fn each_failover_has_only_its_own_steps() {
+    let second = vec![
+        (3, 10_000, 7, Started { starts: 2 }),
+        (3, 10_100, 8, LeaderChanged { leader: Some(2) }),
+        (3, 20_000, 8, LeaderLost { leader: 2, exited: false }),
+        (3, 20_001, 9, StoodForElection),
+        (3, 20_003, 9, Elected),
+    ];
+    let found = failovers([crash(), second].concat());
+    let sizes: Vec<_> = found.iter().map(|failover| (failover.old_leader, failover.steps.len())).collect();
+    assert_eq!(sizes, [(3, 7), (2, 3)]);
+}
+
+#[test]
+fn the_parts_of_a_pause_add_up_even_if_the_client_saw_an_old_answer_late() {
+    let failover = failovers(crash()).remove(0);
+    let parts = |gap: Gap| [gap.detect_ms, gap.elect_ms, gap.first_commit_ms, gap.re_route_ms].map(Option::unwrap);
+    assert_eq!(parts(failover.split((9_000.0, 9_012.0))), [2.0, 4.0, 3.0, 3.0]);
+    assert_eq!(parts(failover.split((9_005.0, 9_012.0))), [0.0, 1.0, 3.0, 3.0]);
+}
