@@ -182,6 +182,8 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     let profile = format!("--user-data-dir={}", profile.display());
     // The sandbox does not work for root, nor in most containers. The browser only opens our own page.
     let mut arguments = vec!["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", &profile];
+    // A screenshot has no scroll bar, so the page is measured without one too.
+    arguments.push("--hide-scrollbars");
     // For pages that must seem to come from another machine.
     arguments.push("--host-resolver-rules=MAP shop.example 127.0.0.1");
     let mut wanted = Map::new();

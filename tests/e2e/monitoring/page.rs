@@ -13,8 +13,8 @@ const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
 pub(super) const CLUSTER_VIEW: &str = "#views a[href$=cluster]";
 pub(super) const WIDE: u64 = 1_366;
 pub(super) const NARROW: u64 = 400;
-/// The width at which the README shows the dashboard.
-const README_WIDTH: u64 = 1_000;
+/// The README's picture is narrow, so that its text can be read on that page.
+const README_WIDTH: u64 = 1_090;
 const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
 const LEFT: &str = "\u{e012}";
@@ -397,6 +397,7 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     let bottom = "document.querySelector('#log').getBoundingClientRect().bottom";
     ensure!(page.eval(&format!("scrollY === 0 && {bottom} <= innerHeight")).await? == true, "it needs scrolling");
     if let Some(folder) = &screenshots {
+        page.eval("document.activeElement.blur()").await?;
         page.set_appearance(README_WIDTH, "light").await?;
         page.screenshot_of("#cluster", "#log", &folder.join("cluster.png")).await?;
         page.set_appearance(WIDE, "light").await?;
