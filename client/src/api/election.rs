@@ -4,7 +4,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bazaar_protocol::{
     api::{Health, Role},
-    status::failover::{Failover, History, Step, UnixMs},
+    status::{
+        failover::{Failover, History, Step, UnixMs},
+        raft_view::RaftView,
+    },
 };
 use futures::future::join_all;
 use serde::Serialize;
@@ -51,12 +54,14 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
         }
         let is_leading = |health: &&Health| health.role == Role::Leader && health.ready && !health.isolated;
         if let Some(leader) = healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term) {
+            let views = join_all(survivors.iter().map(Replica::raft)).await;
+            let has_answered = views.iter().flatten().any(|view| view.id == leader.id);
             // Event times are rounded down, so an election may seem to precede its cause.
-            match failover_to(leader.term, survivors).await.filter(|failover| failover.elected >= since.floor()) {
-                None => return Aftermath::SameLeader,
+            match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
+                None if has_answered => return Aftermath::SameLeader,
                 Some(failover) if failover.ready().is_some() => return Aftermath::Failover(failover),
-                // The leader records that it is ready a moment after it has become so.
-                Some(_) => {}
+                // Only the leader's own events show its election, and they get the last step a moment late.
+                _ => {}
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -71,7 +76,10 @@ fn may_vote(health: &Result<Health, Failure>) -> bool {
 
 /// The failover that began `term`, from the events of those `replicas` that answer.
 pub async fn failover_to(term: u64, replicas: &[Replica]) -> Option<Failover> {
-    let views = join_all(replicas.iter().map(Replica::raft)).await;
+    find(term, &join_all(replicas.iter().map(Replica::raft)).await)
+}
+
+fn find(term: u64, views: &[Result<RaftView, Failure>]) -> Option<Failover> {
     Failover::all(&History::of(views.iter().flatten())).into_iter().find(|failover| failover.term == term)
 }
 

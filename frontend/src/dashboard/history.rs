@@ -92,8 +92,8 @@ pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
     History::of(replicas.iter().filter_map(|replica| replica.raft.as_ref()))
 }
 
-/// Returns the last failovers, newest first. An election counts only if it has a known cause or this frontend saw an
-/// outage, which leaves out a start of the whole cluster.
+/// Returns the last failovers, newest first. An election counts only if this frontend saw an outage, or if a replica that had
+/// followed the old leader took part. That leaves out a start of the whole cluster.
 pub(crate) fn failovers(
     replicas: &[ReplicaState],
     outages: &[ObservedOutage],
@@ -104,7 +104,7 @@ pub(crate) fn failovers(
         outage.iter().for_each(|outage| add_steps(outage, &mut failover));
         ObservedFailover { failover, outage, lost: outage.and_then(|outage| lost(outage.newest_order, orders)) }
     });
-    observed.filter(|it| it.failover.caused().is_some() || it.outage.is_some()).take(FAILOVERS_MAX).collect()
+    observed.filter(|it| it.outage.is_some() || !it.failover.followers.is_empty()).take(FAILOVERS_MAX).collect()
 }
 
 /// The outage at whose end this frontend found the winner of `failover`.
@@ -179,10 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn an_election_without_a_cause_or_an_outage_is_a_start_and_no_failover() {
+    fn an_election_among_replicas_that_have_all_just_started_is_no_failover() {
         let mut replicas = fixtures::after_a_crash();
-        assert_eq!(failovers(&replicas, &[], AGREED).len(), 1);
-        replicas[1].raft.as_mut().unwrap().events.remove(1);
+        for replica in 0..2 {
+            assert_eq!(failovers(&replicas, &[], AGREED).len(), 1);
+            replicas[replica].raft.as_mut().unwrap().events[0].details = EventDetails::Started { starts: 2 };
+        }
         assert_eq!(failovers(&replicas, &[], AGREED), []);
         assert_eq!(failovers(&replicas, &[outage()], AGREED).len(), 1);
     }

@@ -107,7 +107,7 @@ mod tests {
             (refused(5, 3, 9), "its vote in that term belongs to replica 3"),
             (refused(4, 3, 10), "its own log is newer, and ends with entry 10 of term 4"),
             (refused(5, 2, 10), "the request came late, and that replica has already won"),
-            (refused(4, 3, 9), "replica 3 still leads"),
+            (refused(4, 3, 9), "it still takes replica 3 for the leader"),
         ] {
             let event = RecentAnswers::default().note(&request(), &response, false, Instant::now()).unwrap();
             assert_eq!(event.to_string(), format!("refused replica 2 its vote for term 5: {reason}"));

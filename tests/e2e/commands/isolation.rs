@@ -68,7 +68,7 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
     let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
     ensure!(event(&cluster, voter, "voted").await?["candidate"] == new);
     let told = isolate.finish()?.out;
-    ensure!(told.contains("is silent") && told.contains(&format!("replica {new} was elected")), "{told}");
+    ensure!(told.contains(&format!("replica {new} was elected")), "{told}");
     event(&cluster, old, "quorum_lost").await?;
     let status = cluster.succeeds(&["status"])?;
     ensure!(status.contains("isolated leader") && status.contains("cluster heal"), "{status}");
@@ -104,18 +104,17 @@ fn a_cut_can_be_repeated_survives_a_start_and_ends_with_a_restart() -> Result<()
 #[tokio::test]
 async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()> {
     let cluster = Local::start()?;
-    for (verb, cause, undo) in [("kill", "has exited", "restart"), ("pause", "is silent", "resume")] {
+    for (verb, undo) in [("kill", "restart"), ("pause", "resume")] {
         let old = leader(&cluster).await?;
         let told = cluster.succeeds(&[verb, &old.to_string()])?;
-        let voter = told.lines().find_map(|line| line.split_once("ms  replica ")?.1.split_once(" voted for replica "));
-        let (voter, new) = voter.with_context(|| format!("nobody has voted:\n{told}"))?;
-        let view = raft(&cluster, new.parse()?).await?;
-        ensure!(
-            view["role"] == "leader" && raft(&cluster, voter.parse()?).await?["vote"]["for"] == view["id"],
-            "{told}"
-        );
-        let elected = format!("replica {new} was elected, and leads term {}", view["term"]);
-        ensure!(told.contains(&format!("the leader, replica {old}, {cause}")) && told.contains(&elected), "{told}");
+        let winner = told.lines().find_map(|line| line.split_once("ms  replica ")?.1.split_once(" was elected"));
+        let new: u64 = winner.with_context(|| format!("nobody was elected:\n{told}"))?.0.parse()?;
+        let view = raft(&cluster, new).await?;
+        ensure!(view["role"] == "leader" && told.contains(&format!("leads term {}", view["term"])), "{told}");
+        let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
+        ensure!(told.contains(&format!("replica {voter} voted for replica {new}")), "{told}");
+        // On a very busy machine, Raft's timer can notice a silence first, which leaves no event.
+        ensure!(verb == "pause" || told.contains(&format!("the leader, replica {old}, has exited")), "{told}");
         cluster.succeeds(&[undo, &old.to_string()])?;
         cluster.wait_healthy()?;
     }

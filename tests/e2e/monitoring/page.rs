@@ -410,6 +410,7 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     ensure!(page.eval("!!document.querySelector('#log .cell.conflicting')").await? == true, "the logs have moved");
     page.click("#hold").await?;
     page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for("its place is marked", "!!document.querySelector('td.overwritten .committed')").await?;
     page.wait_for_text("#entry", "This has overwritten the entry of term").await?;
 
     let node = leader().await?;

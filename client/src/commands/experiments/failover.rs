@@ -5,7 +5,7 @@
 //! events of the replicas tell which part of that pause each step of the failover took. If there was no election, the
 //! result is the longest pause during the fault.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
@@ -270,6 +270,17 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     Ok(())
 }
 
+/// Returns the pause that a fault has caused, and the length of the longest pause during the `fault`. `None` if no trade
+/// was acknowledged afterwards.
+fn pauses(clients: &LoadReport, fault: RangeInclusive<UnixMs>, failover: Option<&Failover>) -> Option<(Gap, f64)> {
+    let (begin, end) = clients.longest_pause(fault)?;
+    let gap = match failover {
+        Some(failover) => failover.split(clients.longest_pause(failover.election())?),
+        None => Gap { total_ms: end - begin, ..Gap::default() },
+    };
+    Some((gap, end - begin))
+}
+
 /// What all rounds of one run of `bazaar failover` share.
 struct Experiment<'a> {
     context: &'a Context,
@@ -329,15 +340,7 @@ impl Experiment<'_> {
         let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
         sleep(HEALTHY_TIME).await;
         let clients = load.stop().await?;
-        let (begin, end) = clients.longest_pause(fault).context("no trade was acknowledged during the fault")?;
-        let longest_pause_ms = end - begin;
-        let gap = match &failover {
-            Some(failover) => {
-                let pause = clients.longest_pause(failover.election());
-                failover.split(pause.context("no trade was acknowledged after the election")?)
-            }
-            None => Gap { total_ms: longest_pause_ms, ..Gap::default() },
-        };
+        let (gap, longest_pause_ms) = pauses(&clients, fault, failover.as_ref()).context("trades did not resume")?;
         Ok(Round {
             victim: victim.id,
             leader,
@@ -393,5 +396,27 @@ impl Experiment<'_> {
                 bail!("there is no new leader; see {}", advice::quoted("status"))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_after_the_election_is_not_taken_for_the_failover() {
+        let clients = LoadReport { accepted_at: vec![99.0, 100.0, 120.0, 500.0, 1_200.0], ..LoadReport::default() };
+        let failover = Failover {
+            old_leader: 3,
+            old_term: 1,
+            leader: 2,
+            term: 2,
+            elected: 110.0,
+            followers: [].into(),
+            steps: vec![],
+        };
+        let (gap, longest_ms) = pauses(&clients, 100.0..=1_200.0, Some(&failover)).unwrap();
+        assert_eq!((gap.total_ms, gap.detect_ms, longest_ms), (20.0, Some(10.0), 700.0));
+        assert_eq!(pauses(&clients, 100.0..=1_200.0, None).unwrap().0, Gap { total_ms: 700.0, ..Gap::default() });
     }
 }

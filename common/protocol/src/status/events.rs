@@ -128,7 +128,7 @@ impl fmt::Display for Refusal {
             Self::NewerLog { last } => {
                 write!(f, "its own log is newer, and ends with entry {} of term {}", last.index, last.term)
             }
-            Self::HasLeader { leader } => write!(f, "replica {leader} still leads"),
+            Self::HasLeader { leader } => write!(f, "it still takes replica {leader} for the leader"),
         }
     }
 }

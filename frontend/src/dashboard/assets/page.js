@@ -62,7 +62,8 @@ function showPart(name, markup) {
   if (name === "log" && isHeld()) withheldLog = markup;
   // During an upgrade, an older frontend can send parts that this page does not have.
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
-  if (name === "log" && !isHeld()) refreshEntry();
+  // The banner has a clock, so it comes every second.
+  if (name === "state") refreshEntry();
   if (name === "failovers") showReplay();
 }
 
@@ -132,9 +133,11 @@ let selected;
 
 async function showEntry(wanted) {
   selected = wanted;
-  const response = await request(wanted.href).catch(() => undefined);
-  const page = new DOMParser().parseFromString((await response?.text()) ?? "", "text/html");
+  wanted.isLoading = true;
+  const text = await request(wanted.href).then((response) => response.text()).catch(() => "");
+  wanted.isLoading = false;
   if (selected !== wanted) return;
+  const page = new DOMParser().parseFromString(text, "text/html");
   const article = page.querySelector("article");
   const term = article?.dataset.term;
   wanted.term ??= term;
@@ -145,7 +148,7 @@ async function showEntry(wanted) {
 
 // Only a committed entry never changes.
 function refreshEntry() {
-  if (selected && !selected.isCommitted) showEntry(selected);
+  if (selected && !selected.isCommitted && !selected.isLoading && !isHeld()) showEntry(selected);
 }
 
 function moveSelection(event) {
@@ -174,7 +177,7 @@ function showReplay() {
   const steps = stepsOf(replay?.key);
   const step = steps[replay?.number];
   if (!step) replay = undefined;
-  if (!step || replay.number === steps.length - 1) player = clearInterval(player);
+  if (!step) player = clearInterval(player);
   for (const other of document.querySelectorAll(".step")) other.ariaCurrent = other === step ? "step" : null;
   // The Tab key stops once in each list, and the arrow keys move within it.
   for (const list of document.querySelectorAll(".steps")) {
@@ -188,6 +191,8 @@ function showReplay() {
   const frame = step?.nextElementSibling;
   show(byId("replay-caption"), html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`);
   if (!step) return;
+  // A newer failover may have folded this one.
+  step.closest("details")?.setAttribute("open", "");
   const [badge, picture] = byId("replay").children;
   badge.textContent = `Replay: step ${replay.number + 1} of ${steps.length}`;
   show(picture, { markup: frame.innerHTML });
@@ -220,12 +225,13 @@ function selectStep(step) {
 
 function togglePlay() {
   if (player) return stepByHand(0);
-  const isAtEnd = !replay || replay.number === stepsOf(replay.key).length - 1;
-  player = setInterval(() => advance(1), STEP_MS);
-  goToStep(replay?.key, isAtEnd ? 0 : replay.number);
+  const isAtEnd = () => !replay || replay.number === stepsOf(replay.key).length - 1;
+  player = setInterval(() => (isAtEnd() ? endReplay() : advance(1)), STEP_MS);
+  goToStep(replay?.key, isAtEnd() ? 0 : replay.number);
 }
 
 function endReplay() {
+  if (document.activeElement === byId("replay-end")) byId("replay-play").focus();
   replay = undefined;
   showReplay();
 }
@@ -233,7 +239,7 @@ function endReplay() {
 function handleReplayKey(event) {
   if (event.key === "Escape") endReplay();
   const steps = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[event.key];
-  if (!steps || event.altKey || !event.target.closest("#failovers")) return;
+  if (!steps || event.altKey || !event.target.closest("#failovers button")) return;
   event.preventDefault();
   if (event.target.matches(".step:not([aria-current])")) selectStep(event.target);
   stepByHand(steps);
@@ -296,8 +302,8 @@ async function control(verb, name) {
   const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
   const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
   diagram.ariaDisabled = null;
-  // The other lines tell of the election, which the page shows itself.
-  output.textContent = error ? error.message : data.output.split("\n")[0];
+  // The page shows the steps of an election itself.
+  output.textContent = error ? error.message : data.output.split("\n").filter((line) => !/^ *\d+ ms /.test(line)).join("; ");
 }
 
 function handleClick(event) {

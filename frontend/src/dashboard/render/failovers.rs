@@ -23,16 +23,25 @@ use crate::dashboard::{
 
 /// Renders the last failovers: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {
+    // Of these replicas, the newest events are not known. The last old leader has missed the election anyway.
+    let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
+    let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
+    let caveat = absent.next().map(|replica| {
+        html! { p.note { "Replica " (replica.id) " does not answer, so what it has recorded may be missing here." } }
+    });
     let Some((newest, older)) = view.failovers.split_first() else {
-        return html! {
-            p { "No failover yet. When the leader fails, the other replicas elect a new one." }
-            p { "You can then replay that election here, step by step." }
-        };
+        return caveat.unwrap_or_else(|| {
+            html! {
+                p { "No failover yet. When the leader fails, the other replicas elect a new one." }
+                p { "You can then replay that election here, step by step." }
+            }
+        });
     };
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let key = |observed: &ObservedFailover| format!("term-{}", observed.failover.term);
     html! {
         div.failover data-key=(key(newest)) { p.title { (title(newest)) } (replay(newest, &replicas)) }
+        @if let Some(caveat) = caveat { (caveat) }
         @for observed in older {
             details.failover data-key=(key(observed)) { summary { (title(observed)) } (replay(observed, &replicas)) }
         }
@@ -47,14 +56,14 @@ fn title(ObservedFailover { failover, outage, .. }: &ObservedFailover) -> Markup
     }
 }
 
-/// Renders the steps of a failover as buttons, each with its hidden picture, and then the effect on trades.
+/// Renders the steps of a failover as buttons, each with its hidden picture, below the effect on trades.
 fn replay(ObservedFailover { failover, outage, lost }: &ObservedFailover, replicas: &[ReplicaId]) -> Markup {
     let began = failover.steps.first().map_or(failover.elected, |step| step.at);
     let mut picture = before(failover, outage.as_ref(), replicas);
     let mut frames = vec![frame(
         "before",
         &format!("replica {} led term {}", failover.old_leader, failover.old_term),
-        "A leader sends its entries and heartbeats to the followers, and they wait for more.",
+        "A crash or a pause leaves no record, so the times count from its first sign.",
         &picture,
     )];
     for step in &failover.steps {
@@ -63,11 +72,11 @@ fn replay(ObservedFailover { failover, outage, lost }: &ObservedFailover, replic
         frames.push(frame(&time, &step.to_string(), explanation(&step.action), &picture));
     }
     html! {
-        ol.steps { @for frame in frames { (frame) } }
         p.note {
             @if let Some(outage) = outage { (counts(outage)) }
             @if let Some(lost) = lost { " Orders lost: " (lost) "." }
         }
+        ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in frames { (frame) } }
     }
 }
 
@@ -103,14 +112,16 @@ fn before(failover: &Failover, outage: Option<&ObservedOutage>, replicas: &[Repl
 /// Changes the picture to show one more step of `failover`.
 fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     let replica = step.replica;
+    // A leader that is cut off or hands over has recorded that, and so has kept running.
+    let is_gone = failover.time_of(|action| matches!(action, Action::Isolated | Action::Transferred { .. })).is_none();
     picture.messages.clear();
     let mut send = |from, to, label| picture.messages.push(Message { from, to, label });
     // The box that the step changes, if that is one of a replica.
     let change = match step.action {
         Action::Noticed { leader, exited: true } => Some((leader, Node::new(Look::Down, "has exited"))),
-        // A leader that is cut off has recorded that, and still calls itself the leader.
-        Action::Noticed { leader, .. } if failover.time_of(|action| *action == Action::Isolated).is_none() => {
-            Some((leader, Node::new(Look::Down, "silent")))
+        Action::Noticed { leader, .. } if is_gone => Some((leader, Node::new(Look::Down, "silent"))),
+        Action::TradesStalled | Action::RouteLost if is_gone && Some(step.at) < failover.caused() => {
+            Some((replica, Node::new(Look::Down, "no answer")))
         }
         Action::Transferred { to, .. } => {
             send(replica, to, "take over");
@@ -162,6 +173,12 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
         Action::Isolated | Action::Healed => {
             picture.node(replica).into_iter().for_each(|node| node.is_cut = step.action == Action::Isolated);
         }
+        // The others learn of the new leader by its first entry, which leaves no step. So their old state may be over.
+        Action::Ready => {
+            let current = follower(failover.term).state;
+            let others = picture.replicas.iter_mut().filter(|(id, _)| ![replica, failover.old_leader].contains(id));
+            others.filter(|(_, node)| node.state != current).for_each(|(_, node)| *node = unrecorded());
+        }
         Action::TradesStalled => picture.frontend = Node::new(Look::Waiting, format!("waits for replica {replica}")),
         Action::RouteLost => {
             picture.frontend = Node::new(Look::Waiting, "looks for a leader");
@@ -194,7 +211,7 @@ fn explanation(action: &Action) -> &'static str {
         Action::Noticed { exited: true, .. } => {
             "Its connections have closed, so the followers need not wait for heartbeats."
         }
-        Action::Noticed { .. } => "Its heartbeats have stopped, and a majority agrees that they have.",
+        Action::Noticed { .. } => "A majority has waited for its heartbeats in vain, by default for 350 ms.",
         Action::Transferred { .. } => "A leader can name its successor, which then starts an election at once.",
         Action::Stood { .. } => "A candidate raises the term and votes for itself, and needs the votes of a majority.",
         Action::Voted { .. } => {
@@ -248,6 +265,8 @@ mod tests {
     fn a_new_cluster_has_no_failover() {
         let html = shown(Vec::new());
         assert!(html.contains("No failover yet") && !html.contains("lost"), "{html}");
+        let html = list(&View { replicas: fixtures::after_a_crash(), ..fixtures::view() }).into_string();
+        assert!(html.contains("Replica 3 does not answer") && !html.contains("No failover"), "{html}");
     }
 
     #[test]
@@ -264,8 +283,8 @@ mod tests {
             assert_eq!(picture.replicas[3].1.look, Look::Unrecorded);
         }
         let expected = [
-            "follower 7, follower 7, leader 7, trades>3",
-            "follower 7, follower 7, leader 7",
+            "follower 7, follower 7, no answer, trades>3",
+            "follower 7, follower 7, no answer",
             "follower 7, follower 7, has exited",
             "follower 7, candidate 8, has exited, 2>1 vote for me?",
             "follower 8, candidate 8, has exited, 1>2 yes",

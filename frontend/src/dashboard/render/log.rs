@@ -2,6 +2,7 @@
 
 use bazaar_protocol::status::{
     events::{EventDetails, RaftEvent},
+    failover::{Action, Step},
     raft_view::{EntryState, EntryView},
 };
 use maud::{Markup, html};
@@ -50,6 +51,7 @@ pub(super) fn lanes(view: &View) -> Markup {
         };
         Column { index, is_optional: index.is_some_and(|index| !is_near(index)) }
     };
+    let steps = view.failovers.first().map_or(&[][..], |newest| &newest.failover.steps);
     let columns: Vec<Column> = lanes.columns(pinned).into_iter().map(column).collect();
     html! {
         p {
@@ -65,20 +67,25 @@ pub(super) fn lanes(view: &View) -> Markup {
                     th.optional[*is_optional] scope="col" { @match index { Some(index) => (index), None => "…" } }
                 }
             } }
-            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns)) } }
+            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns, steps)) } }
         }
         ul.legend aria-label="States of entries" {
             @for Mark { class, meaning } in [COMMITTED, UNCOMMITTED, CONFLICTING, UNKNOWN, PURGED] {
                 li { span class={ "sample " (class) } aria-hidden="true" { @if class == UNKNOWN.class { "?" } } (meaning) }
             }
-            li { span.sample.commit-index { } "commit index: the last commit that this replica knows of" }
+            li.overwritten { span.sample.committed { } "was overwritten" }
+            li { span.sample.commit-index { } "last commit that this replica knows of" }
         }
     }
 }
 
-/// Renders the row of one replica: its name, its role and its entries.
-fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column]) -> Markup {
+/// Renders the row of one replica: its name, its role and its entries. `steps` are those of the newest failover.
+fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step]) -> Markup {
     let replica = lane.replica;
+    let was_overwritten = |index: u64| {
+        let mut own = steps.iter().filter(|step| step.replica == replica.id);
+        own.any(|step| matches!(step.action, Action::Truncated { first, last } if (first..=last).contains(&index)))
+    };
     let committed = replica.current().and_then(|raft| raft.log.committed).map(|entry| entry.index);
     // The Tab key stops only once per row, at its newest entry.
     let mut indexes = columns.iter().filter_map(|column| column.index);
@@ -90,7 +97,7 @@ fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column]) -> Markup {
                 small { @if replica.is_current { "commit index " (or_dash(committed.map(grouped))) } @else { "as far as known" } }
             }
             @for Column { index, is_optional } in columns {
-                td.optional[*is_optional].commit-index[index.is_some() && *index == committed] {
+                td.optional[*is_optional].overwritten[index.is_some_and(was_overwritten)].commit-index[index.is_some() && *index == committed] {
                     @if let Some(index) = *index { (cell(lane, index, lanes.cell(lane, index), tab_stop)) }
                 }
             }
@@ -136,9 +143,11 @@ pub(super) fn events(view: &View) -> Markup {
 
 /// Whether an event should stand out. The election at a normal start should not.
 fn is_notable(event: &RaftEvent, view: &View) -> bool {
+    let mut failovers = view.failovers.iter().map(|observed| &observed.failover);
     match event.details {
-        EventDetails::LeaderLost { .. } | EventDetails::Truncated { .. } | EventDetails::QuorumLost => true,
-        EventDetails::Elected => view.failovers.iter().any(|observed| observed.failover.term == event.term),
+        EventDetails::Truncated { .. } | EventDetails::QuorumLost => true,
+        EventDetails::LeaderLost { .. } => failovers.any(|failover| failover.old_term == event.term),
+        EventDetails::Elected => failovers.any(|failover| failover.term == event.term),
         _ => false,
     }
 }

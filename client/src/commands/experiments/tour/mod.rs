@@ -167,7 +167,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let promises = args.stocks.run(context, Policy::Own, None, Duration::ZERO, tour).await?;
     let ok = promises.iter().all(|row| row.passed);
-    let next = next_steps(context, guard.is_some());
+    let next = next_steps(guard.is_some());
     context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64(), next });
     ensure!(ok, "some promises were broken; see the rows marked FAIL");
     Ok(())
@@ -195,7 +195,7 @@ impl Report for TourReport {
 }
 
 /// Suggests what to do after the tour. Only in a local cluster (`is_local`) can a command or a button cause faults.
-fn next_steps(context: &Context, is_local: bool) -> String {
+fn next_steps(is_local: bool) -> String {
     let follow = advice::command("log").arguments("--follow");
     let faults = if is_local {
         format!(
@@ -205,8 +205,7 @@ fn next_steps(context: &Context, is_local: bool) -> String {
             advice::command("failover").arguments("--how pause"),
         )
     } else {
-        let url = context.frontend.url();
-        format!("Replay the elections of this tour in the dashboard, at /ui of the frontend:\n  {url}/ui")
+        "Replay the elections of this tour in the dashboard, at /ui of the frontend.".to_owned()
     };
     format!("{faults}\nWatch the log grow while you trade in another terminal:\n  {follow}")
 }

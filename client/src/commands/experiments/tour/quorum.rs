@@ -54,7 +54,7 @@ impl Tour<'_> {
         let told = match &entry {
             Some(entry) => {
                 self.show_log(leader, entry.index, 1).await?;
-                "Only the leader has this entry, so it is not committed. It may be committed later, or be overwritten, \
+                "No majority has this entry, so it is not committed. It may be committed later, or be overwritten, \
                  and so the outcome of the trade is unknown."
             }
             None => "The leader had already missed the answers to its heartbeats, and kept the trade out of its log.",

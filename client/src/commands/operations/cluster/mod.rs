@@ -193,7 +193,7 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
     // A signal also works without a valid configuration. The command then cannot ask the other replicas.
-    let is_fault = matches!(verb, Verb::Kill | Verb::Pause | Verb::Isolate | Verb::Stop);
+    let is_fault = matches!(verb, Verb::Kill | Verb::Pause | Verb::Isolate);
     let observer = cluster.connected().ok().filter(|_| is_fault && matches!(name, Name::Replica(_)));
     let outcome = printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
     let mut report = Acted { done: outcome.message, ..Acted::default() };

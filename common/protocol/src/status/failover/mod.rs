@@ -43,7 +43,7 @@ use crate::ReplicaId;
 /// Milliseconds since 1970, with fractions.
 pub type UnixMs = f64;
 
-/// A vote for the winner comes before the election, unless it was recorded more than this long after it. Less than that
+/// The first vote for the winner comes before the election, unless it was recorded more than this long after it. Less than that
 /// can be the difference between two clocks. A replica that was paused votes much later.
 const CLOCK_SKEW_MS_MAX: f64 = 100.0;
 
@@ -61,7 +61,7 @@ impl<'a> History<'a> {
     /// be missing.
     pub fn leaders(&self) -> BTreeMap<u64, ReplicaId> {
         let leader_in = |(replica, event): &(ReplicaId, &RaftEvent)| match event.details {
-            EventDetails::Elected => Some((event.term, *replica)),
+            EventDetails::Elected | EventDetails::Transferring { .. } => Some((event.term, *replica)),
             EventDetails::LeaderChanged { leader: Some(leader) }
             | EventDetails::SteppedDown { successor: Some(leader) }
             | EventDetails::LeaderLost { leader, .. } => Some((event.term, leader)),
@@ -252,12 +252,10 @@ impl Failover {
             });
         }
         failovers.sort_by_key(|failover| failover.term);
-        let mut next_election = UnixMs::INFINITY;
-        for failover in failovers.iter_mut().rev() {
+        for failover in &mut failovers {
             failover.add_election(history);
-            failover.add_fate_of_old_leader(history, next_election);
+            failover.add_fate_of_old_leader(history);
             failover.add_overwritten_entries(history);
-            next_election = failover.elected;
         }
         failovers
     }
@@ -310,6 +308,9 @@ impl Failover {
     /// Adds the cause, the candidacies, the votes and their result.
     fn add_election(&mut self, history: &History<'_>) {
         let terms = self.old_term + 1..=self.term;
+        let votes = history.0.iter().filter_map(|(replica, event)| Step::of(*replica, event));
+        let votes = votes.filter(|step| step.action == Action::Voted { candidate: self.leader, term: self.term });
+        let first_vote = votes.min_by_key(|step| step.at as u64);
         // The steps that led to the first commit, each with the term of its election and its phase.
         let mut chain = Vec::new();
         let mut later = Vec::new();
@@ -330,11 +331,9 @@ impl Failover {
                 continue;
             }
             let is_late = match step.action {
-                Action::Voted { candidate, .. } if candidate == self.leader => {
-                    step.at > self.elected + CLOCK_SKEW_MS_MAX
-                }
+                _ if Some(&step) == first_vote.as_ref() => step.at > self.elected + CLOCK_SKEW_MS_MAX,
                 Action::Refused { refusal: Refusal::AlreadyWon, .. } => true,
-                _ => phase < Phase::Victory && step.replica != self.leader && step.at > self.elected,
+                _ => phase < Phase::Victory && step.at > self.elected,
             };
             if is_late && phase != Phase::Cause { later.push(step) } else { chain.push((term, phase, step)) }
         }
@@ -348,7 +347,10 @@ impl Failover {
         let began = effect_at;
         let was_in_old_term = |replica: &ReplicaId| {
             let last = history.of_replica(*replica).rfind(|event| (event.unix_ms as UnixMs) < began);
-            *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term)
+            // A replica that has only just returned may have missed the old leader's end.
+            let has_returned =
+                |event: &RaftEvent| matches!(event.details, EventDetails::Started { .. } | EventDetails::Healed);
+            *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term && !has_returned(event))
         };
         self.followers = self.steps.iter().map(|step| step.replica).filter(was_in_old_term).collect();
         for step in later {
@@ -356,8 +358,8 @@ impl Failover {
         }
     }
 
-    /// Adds what the old leader has recorded of its cut and of its return, up to the time `until`.
-    fn add_fate_of_old_leader(&mut self, history: &History<'_>, until: UnixMs) {
+    /// Adds what the old leader has recorded of its cut and of its return.
+    fn add_fate_of_old_leader(&mut self, history: &History<'_>) {
         let began = self.steps.first().map_or(self.elected, |step| step.at);
         let own = history.of_replica(self.old_leader).filter_map(|event| Step::of(self.old_leader, event));
         let (before, after): (Vec<Step>, Vec<Step>) = own.partition(|step| step.at < began);
@@ -366,20 +368,21 @@ impl Failover {
         let cut = before.into_iter().rfind(is_about_cut).filter(|step| step.action == Action::Isolated);
         let was_cut = cut.is_some();
         self.steps.splice(..0, cut);
-        for step in after.into_iter().filter(|step| step.at < until) {
+        // The return belongs to this failover only if the old leader has learned of this term, and not of a later one.
+        // What happens to it afterwards is another story.
+        let is_step_down = |step: &Step| matches!(step.action, Action::SteppedDown { term } if term > self.old_term);
+        let Some(end) = after.iter().position(is_step_down) else { return };
+        if matches!(after[end].action, Action::SteppedDown { term } if term > self.term) {
+            return;
+        }
+        for step in after.into_iter().take(end + 1) {
+            let is_vote = |other: &Step| other.replica == step.replica && matches!(other.action, Action::Voted { .. });
             match step.action {
                 Action::Healed if was_cut => self.add(step),
                 Action::Restarted => self.add(step),
-                // The old leader has returned. What happens to it afterwards is another story.
-                Action::SteppedDown { term } if (self.old_term + 1..=self.term).contains(&term) => {
-                    // A vote for its successor has said the same, and says it at the right time.
-                    let is_vote =
-                        |other: &Step| other.replica == step.replica && matches!(other.action, Action::Voted { .. });
-                    if !self.steps.iter().any(|other| other.at <= step.at && is_vote(other)) {
-                        self.add(step);
-                    }
-                    return;
-                }
+                // A vote for its successor has said the same, and says it at the right time.
+                Action::SteppedDown { .. } if self.steps.iter().any(|it| it.at <= step.at && is_vote(it)) => {}
+                Action::SteppedDown { term } if term > self.old_term => self.add(step),
                 _ => {}
             }
         }
@@ -406,7 +409,11 @@ fn has_caused_election(history: &History<'_>, leader: ReplicaId, transfer: &Raft
         .of_replica(leader)
         .filter(is_since)
         .any(|event| event.term == transfer.term && matches!(event.details, EventDetails::TransferFailed { .. }));
-    let first_of_successor = history.of_replica(to).filter(is_since).find(|event| {
+    // The successor has another clock.
+    let is_about_since = |event: &&RaftEvent| {
+        event.term >= transfer.term && event.unix_ms as UnixMs + CLOCK_SKEW_MS_MAX >= transfer.unix_ms as UnixMs
+    };
+    let first_of_successor = history.of_replica(to).filter(is_about_since).find(|event| {
         use EventDetails::{LeaderLost, Started, StoodForElection};
         matches!(event.details, StoodForElection | Started { .. } | LeaderLost { .. })
     });

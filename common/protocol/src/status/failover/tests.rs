@@ -96,10 +96,22 @@ fn an_election_that_failed_belongs_to_the_next_one() {
 }
 
 #[test]
-fn a_vote_from_a_clock_that_is_ahead_comes_before_the_election_and_a_late_vote_after_it() {
-    let steps = story(vec![(4, 9_050, 8, voted(2, 8)), (5, 20_000, 8, voted(2, 8))]);
-    assert_eq!(steps[3], "9006 replica 4 voted for replica 2");
-    assert_eq!(steps[6], "20000 replica 5 voted for replica 2");
+fn only_the_vote_that_explains_the_victory_is_moved_before_it() {
+    let mut events = crash();
+    events[3].1 = 9_050;
+    assert_eq!(failovers(events)[0].steps[2].to_string(), "replica 1 voted for replica 2");
+    let refusal = Refusal::AlreadyVoted { candidate: 2 };
+    let late = (2, 20_000, 8, VoteRefused { candidate: 5, term: 8, is_pre_vote: false, refusal });
+    let steps = story(vec![(4, 9_050, 8, voted(2, 8)), late]);
+    assert_eq!(steps[5], "9050 replica 4 voted for replica 2");
+    assert!(steps[6].starts_with("20000 replica 2 refused"), "{steps:?}");
+}
+
+#[test]
+fn a_replica_that_returned_just_before_the_election_is_not_known_to_have_followed() {
+    for event in [Healed, Started { starts: 2 }] {
+        assert_eq!(failovers([crash(), vec![(1, 9_000, 7, event)]].concat())[0].followers, [2].into());
+    }
 }
 
 #[test]
@@ -140,4 +152,11 @@ fn the_parts_of_a_pause_add_up_even_if_the_client_saw_an_old_answer_late() {
     let parts = |gap: Gap| [gap.detect_ms, gap.elect_ms, gap.first_commit_ms, gap.re_route_ms].map(Option::unwrap);
     assert_eq!(parts(failover.split((9_000.0, 9_012.0))), [2.0, 4.0, 3.0, 3.0]);
     assert_eq!(parts(failover.split((9_005.0, 9_012.0))), [0.0, 1.0, 3.0, 3.0]);
+}
+
+#[test]
+fn a_return_after_the_new_leader_was_replaced_too_is_left_out() {
+    let steps =
+        story(vec![(3, 8_650, 7, Isolated), (3, 12_000, 7, Healed), (3, 12_400, 9, SteppedDown { successor: None })]);
+    assert_eq!(steps[1..], story(vec![]));
 }
