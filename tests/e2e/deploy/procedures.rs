@@ -51,7 +51,10 @@ impl Project {
                 self.run(name, command, streams).await?;
             }
             ["compose", "exec", "frontend", "bazaar", rest @ ..] => drop(self.bazaar(rest).await?),
-            ["compose", "exec", name, command @ ..] => self.run(name, command, streams).await?,
+            ["compose", "exec", name, command @ ..] if command[0] == "curl" => {
+                let (_, shown) = self.exec(name, command).await?;
+                ensure!(shown.contains(r#""role":"#) && shown.contains(r#""events":["#), "{shown}");
+            }
             ["compose", "start", name] => self.start(name).await?,
             ["compose", "stop" | "kill", names @ ..] => {
                 for name in names {
@@ -117,7 +120,5 @@ async fn a_user_of_compose_can_start_trade_kill_the_leader_and_inspect_raft() ->
     for words in ["compose up --build", "compose kill order-3", "/admin/raft"] {
         project.follow_guide("deploy.md", words).await?;
     }
-    let shown = project.engine.output("frontend");
-    ensure!(shown.contains(r#""role":"#) && shown.contains(r#""events":["#), "{shown}");
     Ok(())
 }

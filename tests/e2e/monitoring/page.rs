@@ -412,6 +412,14 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
     page.wait_for("its place is marked", "!!document.querySelector('td.overwritten .committed')").await?;
     page.wait_for_text("#entry", "This has overwritten the entry of term").await?;
+    if let Some(folder) = &screenshots {
+        page.eval(
+            "[...document.querySelectorAll('.step')].find((step) => step.innerText.includes('candidate')).click()",
+        )
+        .await?;
+        page.screenshot_of("#cluster", "#failovers", &folder.join("replay.png")).await?;
+        page.click("#replay-end").await?;
+    }
 
     let node = leader().await?;
     offers(&node, "kill pause restart isolate").await?;
