@@ -1,5 +1,5 @@
 # The whole cluster on your own machine, without TLS and tokens: docker compose up --build --detach
-# Settings are in .env and deploy/compose/cluster.toml; see docs/guides/deploy.md.
+# Settings are in deploy/compose/cluster.toml; see docs/guides/deploy.md.
 #
 # No container mounts a file of the checkout. The containers have another user than you, so they might not be able to read
 # it, and you could not delete what they write.
@@ -42,7 +42,7 @@ x-order: &order
   command: [bazaar-order-raft]
   healthcheck:
     test: [CMD, bazaar, ready, "http://127.0.0.1:16006"]
-    interval: ${BAZAAR_PROBE_INTERVAL:-5s}
+    interval: 5s
     timeout: 3s
     start_period: 30s
 
@@ -82,7 +82,7 @@ services:
     volumes: ["catalog:/var/lib/bazaar"]
     healthcheck:
       test: [CMD, bazaar, ready, "http://127.0.0.1:8087"]
-      interval: ${BAZAAR_PROBE_INTERVAL:-5s}
+      interval: 5s
       timeout: 3s
       start_period: 30s
 
@@ -102,7 +102,7 @@ services:
       catalog: { condition: service_started }
     healthcheck:
       test: [CMD, bazaar, ready, "http://127.0.0.1:8080"]
-      interval: ${BAZAAR_PROBE_INTERVAL:-5s}
+      interval: 5s
       timeout: 3s
       start_period: 30s
 

@@ -6,8 +6,6 @@ use anyhow::{Context as _, Result};
 use rustix::process::{getpgid, test_kill_process};
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
-pub(crate) use self::timer::Timer;
-
 /// While a process executes a new program, its environment appears empty for a moment. So an empty environment is read
 /// again, up to this many times in all.
 const ENVIRONMENT_READS_MAX: usize = 20;
@@ -124,61 +122,4 @@ pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
 
     Ok(fs::metadata(folder)?.dev() != fs::metadata(folder.join(".."))?.dev())
-}
-
-#[cfg(target_os = "linux")]
-mod timer {
-    use std::{io, os::fd::OwnedFd, time::Duration};
-
-    use rustix::time::{
-        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-    };
-    use tokio::io::{Interest, unix::AsyncFd};
-
-    /// A precise timer of the operating system. Tokio's timers have a resolution of one millisecond, which is too
-    /// coarse for pacing requests.
-    #[derive(Debug)]
-    pub(crate) struct Timer(AsyncFd<OwnedFd>);
-
-    impl Timer {
-        /// Creates a timer that is not set yet. Must be called within a Tokio runtime.
-        #[expect(deprecated, reason = "the replacement is unsafe, and this is sound for an owned descriptor")]
-        pub(crate) fn new() -> io::Result<Self> {
-            let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-            Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
-        }
-
-        /// Waits for `delay`, which must not be zero: a zero delay would switch the timer off.
-        pub(crate) async fn wait(&self, delay: Duration) {
-            let never = Timespec { tv_sec: 0, tv_nsec: 0 };
-            let once = Timespec::try_from(delay).expect("a delay is shorter than centuries");
-            let setting = Itimerspec { it_interval: never, it_value: once };
-            // The timer fires once and does not repeat. Setting it also clears an earlier expiry, so the descriptor
-            // never needs to be read.
-            timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &setting)
-                .expect("the timer is open and the delay valid");
-            self.0.readable().await.expect("the runtime outlives its tasks").clear_ready();
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-mod timer {
-    use std::{io, time::Duration};
-
-    /// Sleeps on a thread, because the timers of the runtime have a resolution of one millisecond.
-    #[derive(Debug)]
-    pub(crate) struct Timer;
-
-    impl Timer {
-        /// Creates a timer. This cannot fail, but has the same signature as on Linux.
-        pub(crate) fn new() -> io::Result<Self> {
-            Ok(Self)
-        }
-
-        /// Waits for `delay`, by sleeping on a blocking thread.
-        pub(crate) async fn wait(&self, delay: Duration) {
-            tokio::task::spawn_blocking(move || std::thread::sleep(delay)).await.expect("sleeping does not panic");
-        }
-    }
 }

@@ -1,14 +1,6 @@
-"""Hooks for Schemathesis: ignore known false failures, and count answers.
+"""A hook for Schemathesis that ignores known false failures."""
 
-The summary shows how often each failure was ignored.
-"""
-
-import atexit
-import collections
-import json
-import os
 import re
-import threading
 
 import schemathesis
 
@@ -36,37 +28,11 @@ IGNORED = [
     ("RejectedPositiveData", "POST /admin/transfer", b"already leads"),
 ]
 
-lock = threading.Lock()
-statuses = collections.Counter()
-ignored = collections.Counter()
-failures = collections.Counter()
-
 
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
-    """Ignores known false failures."""
-    for check, operation, words in IGNORED:
-        matches = type(failure).__name__ == check and re.search(words, response.content)
-        if matches and operation in (None, case.operation.label):
-            with lock:
-                ignored[f"{check}: {words.decode()}"] += 1
-            return False
-    with lock:
-        failures.update([type(failure).__name__])
-    return True
-
-
-@schemathesis.hook
-def after_call(context, case, response):
-    """Counts answers."""
-    with lock:
-        statuses[response.status_code] += 1
-
-
-@atexit.register
-def write():
-    """Writes the counts for summary.py."""
-    name = os.environ["FUZZ_SURFACE"]
-    requests = [[name, str(status), count] for status, count in sorted(statuses.items())]
-    with open(os.environ["FUZZ_COUNTS"], "w", encoding="utf-8") as file:
-        json.dump({"requests": requests, "ignored": dict(ignored), "failures": failures.total()}, file)
+    """Returns whether a failure counts."""
+    return not any(
+        type(failure).__name__ == check and operation in (None, case.operation.label) and re.search(words, response.content)
+        for check, operation, words in IGNORED
+    )

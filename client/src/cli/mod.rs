@@ -197,8 +197,8 @@ impl Cli {
     /// Creates the async runtime that suits the command.
     pub fn runtime(&self) -> io::Result<Runtime> {
         if matches!(self.command, Command::Bench(_) | Command::Workload(_) | Command::Sweep(_)) {
-            // These commands need only one thread. `bench` starts threads of its own. With several threads, the
-            // latencies of `workload` and `sweep` would include the time that one thread takes to wake another.
+            // These commands need only one thread. With several, their latencies
+            // would include the time that one thread takes to wake another.
             Builder::new_current_thread().enable_all().build()
         } else {
             Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()

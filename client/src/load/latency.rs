@@ -35,11 +35,6 @@ impl Latencies {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Adds all latencies of the histogram `other` to this one.
-    pub fn merge(&mut self, other: &Self) {
-        self.0.add(&other.0).expect("all histograms have the same bounds");
-    }
-
     /// The number of latencies that have been recorded.
     pub fn count(&self) -> u64 {
         self.0.len()
@@ -145,14 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_histogram_has_zeros_and_merging_adds_counts() {
+    fn an_empty_histogram_has_zeros_and_a_full_one_a_bound() {
         let mut all = Latencies::default();
         assert_eq!(all.summary(), LatencySummary::default());
-        let mut one = Latencies::default();
-        one.record(Duration::from_secs(3_600));
-        all.merge(&one);
-        all.merge(&one);
-        assert_eq!(all.count(), 2);
+        all.record(Duration::from_secs(3_600));
         assert!(all.summary().max_ms >= 600_000.0, "a latency above the bound counts as the bound");
     }
 }

@@ -1,34 +1,15 @@
 //! Makes load on a cluster, measures it, and verifies the responses.
 //!
-//! The commands `workload`, `bench`, `sweep`, `failover` and `tour` all need many clients that send requests at the
-//! same time. Their numbers are comparable only if they send, count and report in the same way, so this module does
-//! that for all of them.
+//! There are two kinds of client:
 //!
-//! # How the parts work together
+//! - A `Trader` (`trader.rs`) behaves like a customer. In each *turn* it looks up a random stock and perhaps trades it.
+//!   It retries failed requests, parses every response, and checks what it reads. The commands `workload`, `sweep`,
+//!   `failover` and `tour` describe their traders in a [`Plan`], start them as a `Load`, and get a [`LoadReport`].
+//! - The client of [`generator`] verifies nothing, so that it leaves the processors to the servers. `bazaar bench` uses
+//!   it.
 //!
-//! ```text
-//! workload, sweep, failover, tour              bench
-//!              │ Plan                            │
-//!            Load                     one Worker per thread
-//!              │                                 │
-//!           Trader ─────► run_client ◄───── BenchClient
-//!              │        (asks the Pace)          │
-//!              └───────► RequestStats ◄──────────┘
-//!                              │
-//!                    a table, or JSON
-//! ```
-//!
-//! `run_client` in `client.rs` is the only loop. It waits until the *pace* (`pace.rs`) says that a *turn* is due, and
-//! lets a client take that turn. There are two kinds of client:
-//!
-//! - A `Trader` (`trader.rs`) behaves like a customer. In each turn it looks up a random stock and perhaps trades it.
-//!   It retries failed requests, parses every response, and checks what it reads. A command describes its traders in a
-//!   [`Plan`], starts them as a `Load`, and gets a [`LoadReport`].
-//! - The client of `bazaar bench` sends one request in each turn and verifies nothing, so that it leaves the processors
-//!   to the servers. It is defined with that command.
-//!
-//! Both kinds count into [`stats::RequestStats`], which keeps a histogram from [`latency`]. [`table`] prints the
-//! results. [`record`] saves acknowledged orders in a file, so that `bazaar check` can look for them later.
+//! Both kinds keep histograms from [`latency`], and [`table`] prints the results. [`record`] saves acknowledged orders in
+//! a file, so that `bazaar check` can look for them later.
 //!
 //! # Invariants
 //!
@@ -55,11 +36,10 @@
 //!
 //! # Where to begin
 //!
-//! Read `client.rs`, then `Trader::take_turn` in `trader.rs`, and then `Load` in this file.
+//! Read `Trader::take_turn` in `trader.rs`, and then `Load` in this file.
 
-pub(crate) mod client;
+pub mod generator;
 pub mod latency;
-pub(crate) mod pace;
 pub mod record;
 pub mod report;
 pub mod stats;
@@ -94,6 +74,8 @@ use crate::{
 /// How long [`Load::wait_for_trades`] waits. This is longer than a frontend with default settings holds a trade while
 /// the cluster has no leader.
 const TRADES_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client waits this long after a failed turn, so that it does not flood a server that refuses at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// How often [`Load::wait_for_trades`] looks at the number of acknowledged trades.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

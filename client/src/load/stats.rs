@@ -1,4 +1,4 @@
-//! The counts and latencies that every load collects.
+//! The counts and latencies of requests.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +9,7 @@ use super::latency::Latencies;
 /// The number of errors of each kind. The key describes the kind, for example `status 503 no_leader`.
 pub type Errors = BTreeMap<String, u64>;
 
-/// Counts and latencies of a group of requests, such as all lookups of a workload or one second of a benchmark.
+/// Counts and latencies of a group of requests, such as all lookups of a workload.
 #[derive(Debug, Default, Serialize)]
 pub struct RequestStats {
     /// The number of requests that have a latency. A request counts once, however often it was retried.
@@ -21,13 +21,6 @@ pub struct RequestStats {
     /// How long each request took, including its retries.
     #[serde(flatten)]
     pub latencies: Latencies,
-    /// The number of accepted trades, plus the stocks and orders that were read. One batch request makes many
-    /// operations. Only `bazaar bench` counts operations.
-    #[serde(skip)]
-    pub operations: u64,
-    /// The failures that were counted with [`Self::fail`], by kind.
-    #[serde(skip)]
-    pub errors: Errors,
 }
 
 impl RequestStats {
@@ -35,24 +28,6 @@ impl RequestStats {
     pub fn record(&mut self, latency: Duration) {
         self.count += 1;
         self.latencies.record(latency);
-    }
-
-    /// Counts `count` failures of one kind.
-    pub fn fail(&mut self, kind: String, count: u64) {
-        self.failed += count;
-        *self.errors.entry(kind).or_default() += count;
-    }
-
-    /// Adds all counts and latencies of `other` to these.
-    pub fn merge(&mut self, other: Self) {
-        self.count += other.count;
-        self.failed += other.failed;
-        self.retries += other.retries;
-        self.latencies.merge(&other.latencies);
-        self.operations += other.operations;
-        for (kind, count) in other.errors {
-            *self.errors.entry(kind).or_default() += count;
-        }
     }
 }
 

@@ -1,10 +1,6 @@
 //! The client that looks up and trades random stocks, and verifies what the cluster answers.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bazaar_protocol::{ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
@@ -14,13 +10,7 @@ use stock_bazaar::{
     retry::{Attempted, retrying},
 };
 
-use super::{
-    LoadState,
-    client::{Client, run_client},
-    pace::Pace,
-    record::Record,
-    report::Request,
-};
+use super::{FAILURE_PAUSE, LoadState, record::Record, report::Request};
 use crate::output::exit::advised;
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
@@ -47,17 +37,15 @@ pub(super) struct Trader {
     acknowledged: Vec<Record>,
 }
 
-impl Client for Trader {
-    /// Returns whether this client has another turn: it has lookups left, and the load is not over.
-    async fn get_ready(&mut self) -> bool {
-        let has_lookups_left = self.shared.plan.lookups.is_none_or(|lookups| self.next_lookup < lookups);
-        has_lookups_left && !self.shared.is_over()
+impl Trader {
+    /// Whether this client has lookups left, and the load is not over.
+    fn has_turn(&self) -> bool {
+        self.shared.plan.lookups.is_none_or(|lookups| self.next_lookup < lookups) && !self.shared.is_over()
     }
 
     /// Looks up a random stock, and trades it with the plan's probability if units are available. Returns whether the
-    /// lookup succeeded. `_due` is unused, because a trader has no schedule: each latency counts from the moment when
-    /// the request is sent.
-    async fn take_turn(&mut self, _due: Instant) -> bool {
+    /// lookup succeeded.
+    async fn take_turn(&mut self) -> bool {
         let stocks = &self.shared.plan.stocks;
         let name = stocks[self.random.random_range(0..stocks.len())];
         let available = self.look_up(name).await;
@@ -71,9 +59,7 @@ impl Client for Trader {
         }
         available.is_some()
     }
-}
 
-impl Trader {
     /// Creates the client with the number `client`, counted from 0. Its random choices follow from that number and the
     /// plan's seed.
     pub(super) fn new(shared: Arc<LoadState>, client: u64) -> Self {
@@ -91,8 +77,12 @@ impl Trader {
 
     /// Takes turns until the load ends. Then verifies the orders of this client, and adds them to the report.
     pub(super) async fn run(mut self) {
-        let pace = Pace::Closed { pause: self.shared.plan.pause };
-        run_client(&mut self, &pace).await;
+        while self.has_turn() {
+            let pause = self.shared.plan.pause + if self.take_turn().await { Duration::ZERO } else { FAILURE_PAUSE };
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+        }
         self.verify_orders().await;
         self.shared.report.lock().orders.append(&mut self.acknowledged);
     }

@@ -4,7 +4,6 @@ use std::{
     fs,
     process::{Output, Stdio},
     sync::Arc,
-    time::Instant,
 };
 
 use bazaar_client::{commands::experiments::sweep::report::SweepReport, load::report::Request};
@@ -238,43 +237,7 @@ async fn bench_counts_every_accepted_trade() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let counted = report["operations"].as_u64().unwrap();
     let taken = fake.state().orders.len() as u64;
-    // At the end, each of the four connections may have an unanswered trade.
-    assert!(counted > 0 && (counted..=counted + 4).contains(&taken), "counted {counted}, taken {taken}");
-}
-
-#[tokio::test]
-async fn an_open_loop_follows_its_rate() {
-    let fake = Fake::start().await;
-    let flags =
-        ["bench", "--kind", "lookup", "--rate", "100", "--threads", "2", "--duration-s", "2", "--warm-up-s", "0"];
-    let started = Instant::now();
-    let output = bazaar(&fake, &[&flags[..], &["--output", "json"]].concat()).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&report["loop"], &report["wanted_requests_per_s"]), (&"open".into(), &100.into()));
-    let requests = report["requests"].as_u64().unwrap();
-    let unanswered = report["unanswered"].as_u64().unwrap();
-    // A thread that starts late catches up with its schedule, so the time that it has measured is no limit.
-    let scheduled = 100.0 * started.elapsed().as_secs_f64() + 2.0;
-    assert!(requests > 0 && requests as f64 <= scheduled, "sent more than scheduled: {report}");
-    assert_eq!(unanswered, 200_u64.saturating_sub(requests));
-    assert_eq!(report["series"].as_array().unwrap().len(), 2);
-    assert!(report["client_cpu_us_per_request"].as_f64().unwrap() > 0.0);
-}
-
-#[tokio::test]
-async fn latencies_grow_if_the_server_is_slower_than_the_rate() {
-    let fake = Fake::start().await;
-    fake.state().lookup_pause_ms = 50;
-    let flags = ["bench", "--kind", "lookup", "--connections", "2", "--rate", "200", "--duration-s", "2"];
-    let output = bazaar(&fake, &[&flags[..], &["--warm-up-s", "0", "--output", "json"]].concat()).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    // Two connections get at most 40 responses per second: 80 of 400 requests are answered, the last ones 1.6 s late.
-    assert_eq!(report["wanted_rate_reached"], false);
-    // A busy machine gets fewer responses, but each still adds 20 ms to the delay. The histogram rounds a little.
-    let delay_ms_min = 19.0 * report["requests"].as_f64().unwrap();
-    assert!(report["max_ms"].as_f64().unwrap() > delay_ms_min, "a closed loop would show 50 ms: {report}");
+    assert!(counted > 0 && counted == taken, "counted {counted}, taken {taken}");
 }
 
 #[tokio::test]

@@ -270,7 +270,6 @@ async fn a_token_goes_to_another_machine_without_tls_only_if_the_user_allows_it(
         &["buy", "BoarCo", "1", "--token", "secret", "--url", &url][..],
         &["ready", &url, "--token", "secret"],
         &["bench", "--token", "secret", "--url", &url],
-        &["bench", "--header", "Authorization: Bearer secret", "--url", &url],
         &["status", "--token", "secret", "--config", &config],
         &["members", "list", "--token", "secret", "--config", &config],
     ] {

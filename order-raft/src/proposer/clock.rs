@@ -150,6 +150,16 @@ mod tests {
     }
 
     #[test]
+    fn the_time_of_an_entry_is_that_of_the_majority() {
+        let clock = ClusterClock::default();
+        let tomorrow = Timestamp::of(SystemTime::now()).plus(Duration::from_secs(86_400));
+        clock.heard(1, tomorrow, Instant::now());
+        assert!(clock.now() < tomorrow, "one other clock is no majority");
+        clock.heard(2, tomorrow, Instant::now());
+        assert!(clock.now() >= tomorrow);
+    }
+
+    #[test]
     fn only_a_majority_overrules_the_own_clock() {
         let cases: [(u64, &[u64], u64); 7] = [
             (9, &[], 9),

@@ -4,9 +4,6 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// A week.
-const SOAK_MINUTES_MAX: u64 = 7 * 24 * 60;
-
 /// Measures new clusters on this machine. Data is written to the temporary folder (TMPDIR), which must be on a disk.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "scripts/measure/bench")]
@@ -20,13 +17,9 @@ pub struct Args {
     /// One short run per row, to see that everything works. The figures mean nothing.
     #[arg(long)]
     pub quick: bool,
-    /// Only the rows with these names or prefixes ("wide", "shop-pages"). An unknown name lists all rows.
+    /// Only the rows with these names or prefixes ("wide", "sale-open"). An unknown name lists all rows.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Send lookups, trades, baskets and holds for this long, with a row for each minute.
-    #[arg(long, value_name = "MINUTES", conflicts_with = "only",
-          value_parser = clap::value_parser!(u64).range(1..=SOAK_MINUTES_MAX))]
-    pub soak: Option<u64>,
     /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,

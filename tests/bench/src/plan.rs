@@ -2,88 +2,48 @@
 
 use anyhow::{Result, ensure};
 
-/// The stocks of a cluster, named `S0` and so on. `sql/market.sql` has the same number.
-pub const MARKET_STOCKS: usize = 10_000;
-/// As in a small online shop. `sql/shop*.sql` have the same number.
-pub const SHOP_STOCKS: usize = 4_000;
-pub const BASKET_LINES: usize = 15;
-/// The stock of rank k is chosen in proportion to 1 / k to this power. pgbench accepts nothing closer to 1.
-pub const ZIPF_EXPONENT: f64 = 1.001;
+/// The number of stocks of a cluster, which are named `S0` and so on. `sql/market.sql` has the same number.
+pub const STOCKS: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
     pub name: &'static str,
     pub clients: u64,
-    pub work: Work,
+    pub load: Load,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Work {
-    /// A rate that is compared with PostgreSQL's. `goal` is a multiple of that.
-    Rate { load: Load, goal: Option<f64> },
-    /// The rate of trades in large batches.
-    Batches,
-    /// Holds with this many lines that expire together. Making them may take `prepare_s`.
-    Expiry { lines: usize, prepare_s: u64 },
-    /// The memory of replicas with many accounts.
-    Accounts,
-    /// The time for a page of orders, in a small and in a large store.
-    Pages,
-}
-
-/// What the clients send, to the service and to PostgreSQL alike.
+/// What the clients send.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Load {
-    Market(Market),
-    Baskets {
-        has_accounts: bool,
-    },
+    /// Lookups and trades of single stocks, chosen from this many.
+    Market { stocks: usize, trades_percent: u32 },
+    /// Large batches of trades, which PostgreSQL does not get.
+    Batches,
     /// Buyers hold one ticket of the same stock, which has a limit per account, and confirm it. That counts as one
     /// operation, and so does a hold that is rejected because none is left.
-    Sale {
-        is_sold_out: bool,
-    },
+    Sale(Tickets),
 }
 
-/// Lookups and trades of single stocks.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Market {
-    /// How many of the stocks the clients choose from.
-    pub stocks: usize,
-    /// The share of trades among the requests.
-    pub trades_percent: u32,
-    /// Whether the popularity of the stocks follows Zipf's law. Otherwise all are equally popular.
-    pub is_skewed: bool,
+pub enum Tickets {
+    Plenty,
+    SoldOut,
 }
 
-/// All rows in the order of measurement.
+/// All rows in the order of measurement. `docs/internals/performance.md` shows each of them.
 pub fn rows() -> Vec<Row> {
-    let market = |stocks, trades_percent, is_skewed, goal| Work::Rate {
-        load: Load::Market(Market { stocks, trades_percent, is_skewed }),
-        goal,
-    };
-    let baskets = |has_accounts| Work::Rate { load: Load::Baskets { has_accounts }, goal: Some(3.0) };
-    let sale = |is_sold_out| Work::Rate { load: Load::Sale { is_sold_out }, goal: Some(5.0) };
+    let market = |stocks, trades_percent| Load::Market { stocks, trades_percent };
     let rows = [
-        ("hot-trades-1", 1, market(10, 100, false, Some(1.0))),
-        ("hot-mixed-1", 1, market(10, 33, false, Some(1.0))),
-        ("hot-mixed-5", 5, market(10, 33, false, Some(1.0))),
-        ("hot-trades-64", 64, market(10, 100, false, Some(7.0))),
-        ("wide-trades-64", 64, market(MARKET_STOCKS, 100, false, Some(2.0))),
-        ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.0))),
-        ("wide-lookups-64", 64, market(MARKET_STOCKS, 5, false, Some(2.0))),
-        ("zipf-mixed-64", 64, market(MARKET_STOCKS, 33, true, None)),
-        ("batches", 4, Work::Batches),
-        ("sale-open", 256, sale(false)),
-        ("sale-sold-out", 256, sale(true)),
-        ("shop-baskets", 64, baskets(false)),
-        ("shop-positions", 64, baskets(true)),
-        ("shop-expiry-small", 64, Work::Expiry { lines: 1, prepare_s: 40 }),
-        ("shop-expiry-large", 64, Work::Expiry { lines: BASKET_LINES, prepare_s: 150 }),
-        ("shop-accounts", 4, Work::Accounts),
-        ("shop-pages", 4, Work::Pages),
+        ("hot-trades-1", 1, market(10, 100)),
+        ("hot-mixed-1", 1, market(10, 33)),
+        ("hot-mixed-5", 5, market(10, 33)),
+        ("wide-trades-64", 64, market(STOCKS, 100)),
+        ("wide-mixed-64", 64, market(STOCKS, 33)),
+        ("batches", 4, Load::Batches),
+        ("sale-open", 256, Load::Sale(Tickets::Plenty)),
+        ("sale-sold-out", 256, Load::Sale(Tickets::SoldOut)),
     ];
-    rows.map(|(name, clients, work)| Row { name, clients, work }).into()
+    rows.map(|(name, clients, load)| Row { name, clients, load }).into()
 }
 
 /// Selects the rows with these names or prefixes, or all rows if `only` is empty.
@@ -112,13 +72,13 @@ mod tests {
 
     #[test]
     fn a_prefix_selects_all_its_rows_and_a_full_name_one() {
-        assert_eq!(names(&["hot-mixed", "zipf"]).unwrap(), ["hot-mixed-1", "hot-mixed-5", "zipf-mixed-64"]);
+        assert_eq!(names(&["hot-mixed", "batches"]).unwrap(), ["hot-mixed-1", "hot-mixed-5", "batches"]);
         assert_eq!(names(&["hot-trades-1"]).unwrap(), ["hot-trades-1"]);
     }
 
     #[test]
     fn the_error_for_an_unknown_name_lists_all_rows() {
         let error = names(&["hot-trade"]).unwrap_err().to_string();
-        assert!(error.contains("'hot-trade'") && error.contains("hot-trades-64"), "{error}");
+        assert!(error.contains("'hot-trade'") && error.contains("hot-trades-1"), "{error}");
     }
 }

@@ -1,7 +1,6 @@
 //! Runs the driver with real processes.
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::Path,
     process::{Child, Command},
@@ -9,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use bazaar_bench::measure::{machine::require_disk, procfs::Stat};
+use bazaar_bench::{measure::procfs::Stat, plan::rows};
 use bazaar_harness::{
     process::send_signal,
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -57,10 +56,10 @@ fn run_with_a_replica() -> (Child, String) {
 }
 
 /// Returns the tables and the JSON document.
-fn quick_run(option: &str) -> (String, Value) {
+fn quick_run() -> (String, Value) {
     let folder = TempDir::new().unwrap();
     let out = folder.path().join("figures/x.json");
-    let arguments = ["--quick", "--alone", option, "--out", out.to_str().unwrap()];
+    let arguments = ["--quick", "--alone", "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
     let printed = String::from_utf8_lossy(&ended.stdout);
     let stderr = String::from_utf8_lossy(&ended.stderr);
@@ -69,46 +68,17 @@ fn quick_run(option: &str) -> (String, Value) {
 }
 
 #[test]
-fn a_quick_run_measures_baskets_holds_accounts_and_pages() {
-    let (printed, document) = quick_run("--only=shop-positions,shop-expiry-large,shop-accounts,shop-pages");
-    assert!(document["points"][0]["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{printed}");
-    for (row, name) in [
-        ("shop-expiry-large", "first deadline to last release, s"),
-        ("shop-accounts", "peak resident memory of follower_b, MiB"),
-        ("shop-pages", "page of an account behind 2000 orders, p50 ms"),
-    ] {
-        let figure = document["figures"][row].as_array().unwrap().iter().find(|figure| figure["name"] == name);
-        assert!(figure.is_some_and(|figure| figure["value"].as_f64().unwrap() > 0.0), "{name}: {printed}");
+fn a_quick_run_measures_every_row_and_writes_the_results() {
+    let (printed, document) = quick_run();
+    let points = document["points"].as_array().unwrap();
+    assert_eq!(points.len(), rows().len(), "{printed}");
+    for point in points {
+        let name = point["name"].as_str().unwrap();
+        assert!(printed.lines().any(|line| line.trim_start().starts_with(name)), "{printed}");
+        assert!(point["rate_per_s"]["median"].as_f64() > Some(0.0), "{point}");
+        assert!(point["cpu_us_per_operation"]["leader"].as_f64() > Some(0.0), "{point}");
+        assert_eq!(point["lookups_us"]["p99"].as_f64() > Some(0.0), name.contains("mixed"), "{point}");
     }
-}
-
-#[test]
-fn a_quick_run_measures_trades_and_writes_the_results() {
-    let (printed, document) = quick_run("--only=hot-trades-64,wide-mixed-64");
-    assert!(printed.lines().any(|line| line.trim_start().starts_with("hot-trades-64")), "{printed}");
-
-    assert!(document["points"][1]["lookups_us"]["p99"].as_f64().unwrap() > 0.0, "{printed}");
-
-    let point = &document["points"][0];
-    assert!(point["lookups_us"].is_null(), "{point}");
-    assert_eq!(point["name"], "hot-trades-64");
-    assert!(point["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{point}");
-    let groups = |figures: &Value| figures.as_object().unwrap().keys().cloned().collect::<BTreeSet<String>>();
-    let processes = ["frontend", "catalog", "leader", "follower_a", "follower_b"].map(str::to_owned);
-    assert_eq!(groups(&point["resident_mib"]), processes.clone().into());
-    assert_eq!(groups(&point["cpu_us_per_operation"]), processes.into_iter().chain(["client".to_owned()]).collect());
-    let written = point["written_bytes_per_operation"]["leader"].as_f64().unwrap();
-    // The kernel does not count writes to a file system in memory.
-    if require_disk().is_ok() {
-        assert!(written > 50.0, "the leader must log each trade, but wrote only {written} bytes per trade");
-    }
-}
-
-#[test]
-fn a_quick_soak_has_a_row_for_each_minute_and_counts_elections() {
-    let (printed, document) = quick_run("--soak=2");
-    assert_eq!(document["points"][1]["name"], "minute-2", "{printed}");
-    assert_eq!(document["figures"]["soak"][1]["name"], "elections", "{printed}");
 }
 
 #[test]

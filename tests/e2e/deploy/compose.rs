@@ -47,13 +47,10 @@ pub(crate) struct HealthCheck {
 }
 
 impl Compose {
-    /// Reads `compose.yaml` with the settings of `.env`.
+    /// Reads `compose.yaml` with the defaults of its variables.
     pub(crate) fn load() -> Result<Self> {
         let text = fs::read_to_string(project().join("compose.yaml")).context("cannot read compose.yaml")?;
-        let settings = fs::read_to_string(project().join(".env")).context("cannot read .env")?;
-        let lines = settings.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
-        let settings: BTreeMap<&str, &str> = lines.collect();
-        serde_saphyr::from_str(&interpolate(&text, &settings)?).context("cannot parse compose.yaml")
+        serde_saphyr::from_str(&interpolate(&text)?).context("cannot parse compose.yaml")
     }
 
     /// The services, each after its dependencies.
@@ -79,14 +76,14 @@ impl Compose {
     }
 }
 
-/// Replaces `${NAME:-default}` with a setting or its default.
-fn interpolate(text: &str, settings: &BTreeMap<&str, &str>) -> Result<String> {
+/// Replaces `${NAME:-default}` with its default.
+fn interpolate(text: &str) -> Result<String> {
     let mut parts = text.split("${");
     let mut whole = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (variable, rest) = part.split_once('}').context("a variable has no closing brace")?;
-        let (name, default) = variable.split_once(":-").context("a variable has no default")?;
-        whole += settings.get(name).copied().unwrap_or(default);
+        let (_, default) = variable.split_once(":-").context("a variable has no default")?;
+        whole += default;
         whole += rest;
     }
     Ok(whole)

@@ -1,17 +1,16 @@
 //! Distant machines and narrow links, with TLS and tokens. `scripts/check/chaos` judges the speed on such networks.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
-    networks::{
-        alone,
-        catch_up::{self, Transfer},
-        prepare, separate, three_machines,
-    },
+    cluster::REPLICAS,
+    faults::{network::Direction, shaper::LinkFault},
     wait_until,
 };
+use bazaar_protocol::status::events::EventDetails;
+use serde_json::json;
 
 /// Longer than leases and elections. Without trades, only heartbeats keep the leader in contact with its followers.
 const IDLE_TIME: Duration = Duration::from_millis(1_500);
@@ -21,6 +20,24 @@ const NARROW_KBIT_PER_S: u64 = 3_000;
 /// An order in a batch, and a single trade with its own messages and packet headers.
 const ORDER_BYTES: u64 = 70;
 const TRADE_BYTES: u64 = 400;
+const ORDERS_PER_BATCH: u64 = 100;
+
+/// Prepares a cluster with two frontends, TLS and tokens, each process on its own host.
+fn prepare(extra_config: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(extra_config)?.with_product_timeouts()?.with_frontends(2);
+    cluster.create_network()?;
+    cluster.enable_tls_and_tokens()?;
+    Ok(cluster)
+}
+
+/// Delays all packets between processes on different machines by half of the round trip.
+fn separate(cluster: &Cluster, machines: &[Vec<Name>], round_trip_ms: u64) -> Result<()> {
+    let delay = LinkFault::Delayed(Duration::from_millis(round_trip_ms) / 2);
+    for place in 1..machines.len() {
+        cluster.network()?.disturb(&machines[place], Direction::Both, &machines[..place].concat(), delay)?;
+    }
+    Ok(())
+}
 
 /// Trades three times. A lookup after each trade must show it.
 async fn trade_and_look_up(cluster: &Cluster, stock: &str) -> Result<()> {
@@ -39,8 +56,13 @@ async fn trade_and_look_up(cluster: &Cluster, stock: &str) -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn machines_200_ms_apart_bootstrap_trade_and_fail_over() -> Result<()> {
-    let mut cluster = prepare(None, "")?;
-    separate(&cluster, &three_machines(1), 200)?;
+    let mut cluster = prepare("")?;
+    let machines = [
+        vec![Name::Replica(1), Name::Catalog, Name::Frontend(2)],
+        vec![Name::Replica(2), Name::Frontend(1)],
+        vec![Name::Replica(3)],
+    ];
+    separate(&cluster, &machines, 200)?;
     cluster.launch_all().await?;
     trade_and_look_up(&cluster, "S0").await?;
     cluster.kill(Name::Replica(cluster.leader().await?));
@@ -52,19 +74,74 @@ async fn machines_200_ms_apart_bootstrap_trade_and_fail_over() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn trades_go_on_when_only_the_leader_is_far_away() -> Result<()> {
-    let mut cluster = prepare(None, "")?;
+    let mut cluster = prepare("")?;
     cluster.launch_all().await?;
-    separate(&cluster, &alone(&cluster, Name::Replica(cluster.leader().await?)), 60)?;
+    let leader = Name::Replica(cluster.leader().await?);
+    separate(&cluster, &[vec![leader], cluster.names().filter(|other| *other != leader).collect()], 60)?;
     tokio::time::sleep(IDLE_TIME).await;
     trade_and_look_up(&cluster, "S0").await
 }
 
+/// How a follower gets what it has missed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Transfer {
+    Log,
+    Snapshot,
+}
+
+/// Kills a follower, places orders, and starts the follower again behind a narrow link, while a client trades.
 async fn catches_up_without_sending_everything_twice(transfer: Transfer) -> Result<()> {
-    let mut cluster = prepare(None, transfer.config())?;
+    let mut cluster = prepare(if transfer == Transfer::Snapshot { "raft.log_kept_entries = 10" } else { "" })?;
     cluster.launch_all().await?;
-    let result = catch_up::run(&mut cluster, transfer, MISSED_ORDERS, NARROW_KBIT_PER_S).await?;
-    let missed_bytes = result.snapshot_bytes.unwrap_or(MISSED_ORDERS * ORDER_BYTES);
-    ensure!(result.is_finished && result.sent_bytes < 2 * missed_bytes + result.trades * TRADE_BYTES, "{result}");
+    let follower = cluster.follower().await?;
+    let others: Vec<u64> = REPLICAS.into_iter().filter(|id| *id != follower).collect();
+    cluster.kill(Name::Replica(follower));
+    let first_missed = cluster.health(cluster.leader().await?).await?.last_log_index.map(|index| index + 1);
+    // Random keys, which cannot be compressed.
+    let key = || format!("{:032x}", rand::random::<u128>());
+    for _ in 0..MISSED_ORDERS / ORDERS_PER_BATCH {
+        let batch = (0..ORDERS_PER_BATCH).map(|_| json!({ "key": key(), "name": "S1", "type": "buy", "quantity": 1 }));
+        let request = cluster.client().post(format!("{}/orders/batch", cluster.url()));
+        request.json(&json!({ "orders": batch.collect::<Vec<_>>() })).send().await?.error_for_status()?;
+    }
+    for &id in others.iter().filter(|_| transfer == Transfer::Snapshot) {
+        wait_until(format!("replica {id} has purged its log"), || async {
+            cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(id))).send().await.ok()?;
+            (cluster.raft(id).await.ok()?.log.first > first_missed).then_some(())
+        })
+        .await?;
+    }
+    let narrow = LinkFault::Narrow { kbit_per_s: NARROW_KBIT_PER_S };
+    cluster.network()?.disturb(&[Name::Replica(follower)], Direction::In, &REPLICAS.map(Name::Replica), narrow)?;
+    cluster.launch(Name::Replica(follower), false)?;
+
+    let trades = Cell::new(0);
+    let trading = async {
+        loop {
+            let _ = cluster.trade(&key(), "S0", "buy", 1).await;
+            trades.set(trades.get() + 1);
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let applied = async |id| cluster.health(id).await.ok()?.applied;
+    let caught_up = wait_until("the follower has what another replica had a moment ago", || async {
+        let goal = applied(others[0]).await?;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        (applied(follower).await? >= goal).then_some(())
+    });
+    tokio::select! {
+        result = caught_up => result?,
+        () = trading => {}
+    }
+    let sent_bytes = cluster.network()?.link_counts().bytes;
+    let snapshot_bytes = cluster.events(follower).await?.into_iter().find_map(|event| match event {
+        EventDetails::SnapshotInstalled { bytes, .. } => Some(bytes),
+        _ => None,
+    });
+    ensure!(snapshot_bytes.is_some() == (transfer == Transfer::Snapshot), "the transfer was not by {transfer:?}");
+    let missed_bytes = snapshot_bytes.unwrap_or(MISSED_ORDERS * ORDER_BYTES);
+    let bytes_max = 2 * missed_bytes + trades.get() * TRADE_BYTES;
+    ensure!(sent_bytes < bytes_max, "{sent_bytes} bytes were sent for {missed_bytes}, and {} trades", trades.get());
     Ok(())
 }
 

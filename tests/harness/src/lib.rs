@@ -5,7 +5,7 @@
 //!
 //! A typical test starts a cluster, puts it under load with [`traffic`], and disturbs it, by killing a process or with
 //! one of the [`faults`] of disks, clocks and networks. At the end, `tests/oracle` checks every response that the
-//! clients got. [`chaos`] does the same with random faults, and [`networks`] with slow or faulty links.
+//! clients got. [`chaos`] does the same with random faults.
 //!
 //! Tests wait for a condition, with a time limit, and never for a fixed time. So they also pass on a busy machine.
 
@@ -14,7 +14,6 @@ pub mod checkout;
 pub mod cluster;
 pub mod command;
 pub mod faults;
-pub mod networks;
 pub mod ports;
 pub mod process;
 pub mod refusal;
@@ -22,13 +21,7 @@ pub mod tokens;
 pub mod traffic;
 pub mod workload;
 
-use std::{
-    fmt::Display,
-    path::Path,
-    sync::atomic::{AtomicBool, Ordering},
-};
-
-use bazaar_server::process::output::print_line;
+use std::path::Path;
 
 pub use bazaar_test_support::{openapi, wait, wait_until};
 pub use cluster::{Cluster, Name};
@@ -36,18 +29,4 @@ pub use cluster::{Cluster, Name};
 /// The root folder of the repository.
 pub fn project() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
-}
-
-static SHOWS_DETAILS: AtomicBool = AtomicBool::new(true);
-
-/// Prints what a successful check has covered.
-fn print_detail(text: impl Display) {
-    if SHOWS_DETAILS.load(Ordering::Relaxed) {
-        print_line(text);
-    }
-}
-
-/// Turns [`print_detail`] off, for runs with many clusters.
-fn hide_details() {
-    SHOWS_DETAILS.store(false, Ordering::Relaxed);
 }

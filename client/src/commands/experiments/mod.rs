@@ -16,7 +16,7 @@
 //! All five commands have the same outline:
 //!
 //! 1. [`stocks`] chooses the stocks to use, and may add some for this run.
-//! 2. Clients make load with the loop in [`crate::load`], which also has the statistics and the tables. Meanwhile,
+//! 2. Clients make load with [`crate::load`], which also has the statistics and the tables. Meanwhile,
 //!    `failover` and `tour` cause faults through a `FaultGuard`.
 //! 3. The command prints a report, and fails if the report shows a problem.
 //!

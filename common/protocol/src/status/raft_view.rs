@@ -99,11 +99,6 @@ impl LogView {
         if Some(index) <= self.last { Some(LogPosition { term, index }) } else { None }
     }
 
-    /// Whether this replica knows that the index is committed.
-    pub fn is_committed(&self, index: u64) -> bool {
-        self.committed.is_some_and(|committed| index <= committed.index)
-    }
-
     /// Compares an entry from any replica's log with the committed part of this log. Returns `None` if the entry may
     /// still be either committed or overwritten. A committed entry never changes, so a result stays true however old
     /// this view is.

@@ -29,12 +29,12 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, ConfigError>, reason: &str
 }
 
 #[test]
-fn encodings_delimiters_and_number_formats_do_not_change_a_stock() {
+fn encodings_and_delimiters_do_not_change_a_stock() {
     for file in [
-        "\u{feff}Quantity, \"NAME\",Price,Max Quantity\r\n\r\n2000.0,\"007\",\"1,234.50\",\r\n,,,\r\n",
-        "sep=;\rname;price;quantity\r007;1.234,5;2 000\r",
-        "\t\t\nname\tprice\tquantity\n# a comment\n007\t1'234.5000\t2000.0000",
-        "name|price|quantity\n007|1\u{202f}234,50|2000,00",
+        "\u{feff}Quantity, \"NAME\",Price,Max Quantity\r\n\r\n2000,\"007\",\"1234.50\",\r\n,,,\r\n",
+        "sep=;\rname;price;quantity\r007;1234.5;2000\r",
+        "\t\t\nname\tprice\tquantity\n# a comment\n007\t1234.5\t2000",
+        "name|price|quantity\n007|1234.5|2000",
     ] {
         assert_eq!(notes(file), "");
         for order in [u16::to_le_bytes, u16::to_be_bytes] {
@@ -50,13 +50,12 @@ fn a_column_on_hand_is_the_quantity() {
 }
 
 #[test]
-fn whatever_is_left_out_or_interpreted_is_named() {
+fn whatever_is_left_out_is_named() {
     let shop = "#,name,a=[b;c],price,quantity,\n#1,007,\"5\"\", x\n\ny\",1234.5,2000,3\" wide";
     assert_eq!(notes(shop), r##"ignored columns: "#", "a=[b;c]", number 6"##);
     // Nobody reads notes when the catalog starts.
-    assert_fails(parse_stocks(shop), "expected only plain numbers and the columns");
-    let windows = notes(b"name;price;quantity;Gr\xf6\xdfe\n007;1234,50\xa0\x80;2.000;\xe4");
-    assert!(["Größe", "sign €", "\"2.000\" in line 2 as 2000"].iter().all(|note| windows.contains(note)), "{windows}");
+    assert_fails(parse_stocks(shop), "expected only the columns");
+    assert!(notes(b"name;price;quantity;Gr\xf6\xdfe\n007;1234.5;2000;\xe4").contains("Größe"));
     let renamed = import_stocks(b"SKU,Name,Price,Quantity\nA,a mug,1,1", &[("name".into(), "sku".into())]).unwrap();
     assert_eq!((renamed.stocks[0].name.as_str(), &*renamed.notes[0]), ("A", "ignored columns: \"Name\""));
 }
@@ -71,7 +70,9 @@ fn a_value_that_could_be_changed_or_lost_is_an_error() {
     fails("name,prise,quantity\nA,1,1", "line 1: the header lacks price (other columns: \"prise\")");
     fails("name,price,quantity,max_qty\nA,1,1,5", "lacks max_quantity");
     fails("name,price,Price,quantity\nA,1,2,1", "2 columns for price");
-    for price in ["0.125", "1.00000001", "1E+03", "1e3", "-1", "(1)", "5%", "1,23,4", "$", "NaN", ""] {
+    for price in
+        ["0.125", "1.00000001", "1E+03", "1e3", "-1", "(1)", "5%", "1,50", "1.500", "1,234.50", "$1", "NaN", ""]
+    {
         fails(&format!("name;price;quantity\nA;{price};1"), "line 2: price");
     }
     for (rows, expected) in [
@@ -82,10 +83,8 @@ fn a_value_that_could_be_changed_or_lost_is_an_error() {
         ("A,1,1,\n#B,1,1,", "line 3: stock name"),
         ("4.00638E+12,1,1,", "line 2: stock name"),
         ("A,1,2.5,", "line 2: expected a whole number"),
-        ("A,1,1.000,", "can mean 1 or 1000"),
-        ("A,1.5,1.000,\nB,\"1,5\",1,", "can mean 1 or 1000"),
-        ("A,1.005,1,\nB,1.5,1,", "at most two decimals"),
-        ("A,$1,1,\nB,£1,1,", "line 3: all prices must have the same currency"),
+        ("A,1,1.000,", "line 2: expected a whole number"),
+        ("A,1.005,1,", "line 2: price must look like 1234.50"),
     ] {
         fails(&format!("name,price,quantity,text\n{rows}"), expected);
     }
@@ -120,7 +119,7 @@ fn rows_of_an_export_that_are_no_articles_are_skipped_and_named() {
 fn rules_are_read_from_both_formats_and_hints_can_be_pasted() {
     let toml = "[[stock]]\nname = '-$A'\nprice = 1\nquantity = 9\nsellers = 'owners'\nmax_per_account = 2";
     let stocks = parse_stocks(toml).unwrap();
-    assert_eq!(parse_stocks("name,price,quantity,Sellers,Max per account\n-$A,1,9,Owners,2.0").unwrap(), stocks);
+    assert_eq!(parse_stocks("name,price,quantity,Sellers,Max per account\n-$A,1,9,Owners,2").unwrap(), stocks);
     let command = "bazaar stocks add --price 1.00 --quantity 9 --sellers owners --max-per-account 2 -- '-$A'";
     assert_eq!(command_line(&stocks[0]), command);
     assert_fails(parse_stocks(&toml.replace("owners", "owner")), "line 5: sellers must be");

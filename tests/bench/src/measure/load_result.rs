@@ -1,8 +1,6 @@
 //! The result of one run of a load generator.
 
-use std::time::Duration;
-
-use hdrhistogram::Histogram;
+use bazaar_client::load::generator::Measurement;
 use serde::Serialize;
 
 /// The figures of a run in which every operation succeeded.
@@ -17,10 +15,16 @@ pub struct LoadResult {
 }
 
 impl LoadResult {
-    pub fn new(latencies_us: &Histogram<u64>, duration: Duration) -> Self {
-        let operations = latencies_us.len();
-        let rate_per_s = operations as f64 / duration.as_secs_f64();
-        let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1_000.0;
-        Self { operations, rate_per_s, p50_ms: ms(0.5), p99_ms: ms(0.99), lookups_us: None }
+    pub fn new(results: &Measurement) -> Self {
+        let [all, lookups] = [&results.latencies, &results.lookup_latencies].map(|latencies| latencies.summary());
+        let micros = |ms: f64| (ms * 1_000.0).round() as u64;
+        Self {
+            operations: results.operations,
+            rate_per_s: results.rate_per_s(),
+            p50_ms: all.p50_ms,
+            p99_ms: all.p99_ms,
+            lookups_us: (results.lookup_latencies.count() > 0)
+                .then(|| (micros(lookups.p50_ms), micros(lookups.p99_ms))),
+        }
     }
 }

@@ -24,7 +24,6 @@ pub struct Machine {
     pub revision: Option<String>,
     pub cores: usize,
     pub processor: String,
-    pub memory_mib: u64,
     pub kernel: String,
     /// The file system of the temporary folder.
     pub file_system: String,
@@ -36,13 +35,11 @@ impl Machine {
     pub fn detect() -> Result<Self> {
         let processors = fs::read_to_string("/proc/cpuinfo")?;
         let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-        let memory_kib = crate::measure::procfs::field(&fs::read_to_string("/proc/meminfo")?, "MemTotal")?;
         Ok(Self {
             time: output_of("date", &["-u", "+%Y-%m-%dT%H:%M:%SZ"]).context("date printed nothing")?,
             revision: output_of("git", &["describe", "--always", "--dirty"]),
             cores: std::thread::available_parallelism()?.get(),
             processor: model.map_or("unknown", |(_, name)| name).trim().to_owned(),
-            memory_mib: memory_kib / 1_024,
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned(),
             file_system: file_system("%T")?,
             sync_us: sync_time()?.as_micros(),
@@ -89,13 +86,6 @@ pub fn require_disk() -> Result<()> {
     Ok(())
 }
 
-/// Free bytes on the temporary folder's disk.
-pub fn free_bytes() -> Result<u64> {
-    let output = file_system("%a %S")?;
-    let (blocks, size) = output.split_once(' ').context("stat did not print two numbers")?;
-    Ok(blocks.parse::<u64>()? * size.parse::<u64>()?)
-}
-
 pub fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
@@ -129,7 +119,7 @@ mod tests {
     #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
     fn all_facts_of_this_machine_are_detected() {
         let machine = Machine::detect().unwrap();
-        assert!(machine.cores > 0 && machine.memory_mib > 0, "{machine:?}");
+        assert!(machine.cores > 0, "{machine:?}");
         assert!(machine.time.ends_with('Z') && !machine.kernel.is_empty(), "{machine:?}");
     }
 

@@ -92,13 +92,6 @@ impl Processes {
     }
 }
 
-/// Reads a number from a line such as `VmRSS:  1234 kB` or `write_bytes: 4096`.
-pub fn field(text: &str, name: &str) -> Result<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let word = line.and_then(|rest| rest.split_whitespace().next()).with_context(|| format!("no line '{name}'"))?;
-    word.parse().with_context(|| format!("'{name}' is not a number: '{word}'"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,13 +123,5 @@ mod tests {
         assert_eq!(all.tree_ticks(10), 127);
         assert_eq!(all.kernel_ticks(), 11);
         assert_eq!(all.tree_ticks(99), 0);
-    }
-
-    #[test]
-    fn fields_are_found_by_their_full_name() {
-        let text = "cancelled_write_bytes: 7\nwrite_bytes: 4096\nVmRSS:\t  1234 kB\n";
-        assert_eq!(field(text, "write_bytes").unwrap(), 4_096);
-        assert_eq!(field(text, "VmRSS").unwrap(), 1_234);
-        assert!(field(text, "read_bytes").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a load and records CPU time and disk writes.
+//! Runs a load and records CPU time.
 
 use anyhow::Result;
 use serde::Serialize;
@@ -18,8 +18,6 @@ pub struct Timing {
 
 impl Timing {
     pub const FULL: Self = Self { warm_up_s: 2, duration_s: 5, repeats: 5 };
-    /// One row per minute.
-    pub const SOAK: Self = Self { warm_up_s: 0, duration_s: 60, repeats: 1 };
     /// Only to check that everything works.
     pub const QUICK: Self = Self { warm_up_s: 1, duration_s: 1, repeats: 1 };
 }

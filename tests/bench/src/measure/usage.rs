@@ -1,4 +1,4 @@
-//! Measures CPU time, disk writes and memory of processes.
+//! Measures the CPU time of processes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 
-use crate::measure::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S, field};
+use crate::measure::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S};
 
 /// The group of the load generators.
 pub const CLIENT: &str = "client";
@@ -35,7 +35,6 @@ pub struct Snapshot {
     /// Of this process, its descendants and the kernel threads.
     known_ticks: u64,
     ticks: BTreeMap<&'static str, u64>,
-    written_bytes: BTreeMap<&'static str, u64>,
 }
 
 /// Usage between two snapshots.
@@ -49,8 +48,6 @@ pub struct Usage {
     pub busy_percent: f64,
     /// By group, with [`CLIENT`].
     pub cpu_s: BTreeMap<String, f64>,
-    /// By group.
-    pub written_bytes: BTreeMap<String, u64>,
 }
 
 impl Snapshot {
@@ -65,10 +62,8 @@ impl Snapshot {
         // A load generator is either this process, or a child that has ended before the next snapshot.
         let driver = processes.0.get(&own).context("this process is not in /proc")?;
         ticks.insert(CLIENT, driver.own_ticks + driver.ended_ticks);
-        let written = groups.iter().map(|group| Ok((group.name, written_bytes(&group.pids)?)));
-        let written_bytes = written.collect::<Result<_>>()?;
         let known_ticks = processes.tree_ticks(own) + processes.kernel_ticks();
-        Ok(Self { machine, known_ticks, ticks, written_bytes })
+        Ok(Self { machine, known_ticks, ticks })
     }
 
     pub fn since(&self, before: &Self) -> Usage {
@@ -78,25 +73,17 @@ impl Snapshot {
         let known = self.known_ticks.saturating_sub(before.known_ticks);
         let stolen = self.machine.stolen.saturating_sub(before.machine.stolen);
         let percent = |ticks: u64| 100.0 * ticks as f64 / total;
-        let cpu = increases(&self.ticks, &before.ticks).map(|(name, ticks)| (name, ticks as f64 / TICKS_PER_S));
+        let cpu = self.ticks.iter().map(|(name, ticks)| {
+            let earlier = before.ticks.get(name).copied().unwrap_or_default();
+            ((*name).to_owned(), ticks.saturating_sub(earlier) as f64 / TICKS_PER_S)
+        });
         Usage {
             others_percent: percent(programs.saturating_sub(known)),
             stolen_percent: percent(stolen),
             busy_percent: 100.0 - percent(idle + stolen),
             cpu_s: cpu.collect(),
-            written_bytes: increases(&self.written_bytes, &before.written_bytes).collect(),
         }
     }
-}
-
-fn increases<'a>(
-    now: &'a BTreeMap<&'static str, u64>,
-    before: &'a BTreeMap<&'static str, u64>,
-) -> impl Iterator<Item = (String, u64)> + 'a {
-    now.iter().map(|(name, value)| {
-        let earlier = before.get(name).copied().unwrap_or_default();
-        ((*name).to_owned(), value.saturating_sub(earlier))
-    })
 }
 
 /// Waits until the processes have finished their background work, such as compactions.
@@ -109,31 +96,6 @@ pub async fn settle(groups: &[Group]) -> Result<()> {
         }
     }
     bail!("the servers are still busy {SETTLE_S_MAX} s after the load has ended")
-}
-
-pub fn resident_mib(groups: &[Group]) -> Result<BTreeMap<String, f64>> {
-    let each = groups.iter().map(|group| {
-        let kib = sum(&group.pids, "status", "VmRSS")?;
-        Ok((group.name.to_owned(), kib as f64 / 1_024.0))
-    });
-    each.collect()
-}
-
-/// The most memory that the processes have had since they started.
-pub fn peak_resident_mib(group: &Group) -> Result<f64> {
-    Ok(sum(&group.pids, "status", "VmHWM")? as f64 / 1_024.0)
-}
-
-fn written_bytes(pids: &[u32]) -> Result<u64> {
-    sum(pids, "io", "write_bytes")
-}
-
-fn sum(pids: &[u32], file: &str, name: &str) -> Result<u64> {
-    let read = |pid: &u32| {
-        let path = format!("/proc/{pid}/{file}");
-        field(&fs::read_to_string(&path).with_context(|| format!("process {pid} has ended ({path})"))?, name)
-    };
-    pids.iter().map(read).sum()
 }
 
 /// Reads all processes. Starts again if one ends meanwhile, because its ticks move to its parent.
@@ -167,26 +129,24 @@ fn pids() -> Result<BTreeSet<u32>> {
 mod tests {
     use super::*;
 
-    fn at(total: u64, programs: u64, known_ticks: u64, leader: u64, written: u64) -> Snapshot {
+    fn at(total: u64, programs: u64, known_ticks: u64, leader: u64) -> Snapshot {
         let idle = total / 4;
         let stolen = total / 100;
         let machine = MachineTicks { total, programs, idle, stolen };
         let ticks = [("leader", leader)].into();
-        let written_bytes = [("leader", written)].into();
-        Snapshot { machine, known_ticks, ticks, written_bytes }
+        Snapshot { machine, known_ticks, ticks }
     }
 
     #[test]
     fn unknown_cpu_time_belongs_to_others() {
-        let usage = at(3_000, 1_500, 900, 250, 10_000).since(&at(1_000, 500, 100, 50, 1_000));
+        let usage = at(3_000, 1_500, 900, 250).since(&at(1_000, 500, 100, 50));
         assert_eq!((usage.others_percent, usage.busy_percent, usage.stolen_percent), (10.0, 74.0, 1.0));
         assert_eq!(usage.cpu_s, [("leader".to_owned(), 2.0)].into());
-        assert_eq!(usage.written_bytes, [("leader".to_owned(), 9_000)].into());
     }
 
     #[test]
     fn equal_snapshots_do_not_divide_by_zero() {
-        let same = at(1_000, 500, 100, 50, 0);
+        let same = at(1_000, 500, 100, 50);
         assert_eq!(same.since(&same).others_percent, 0.0);
     }
 
@@ -199,7 +159,5 @@ mod tests {
         assert!(std::process::Command::new("sh").args(["-c", count]).status().unwrap().success());
         let usage = Snapshot::take(&own).unwrap().since(&before);
         assert!(usage.cpu_s[CLIENT] > 0.0, "{usage:?}");
-        assert!(resident_mib(&own).unwrap()["driver"] > 0.0);
-        assert!(resident_mib(&[Group { name: "nobody", pids: vec![u32::MAX] }]).is_err());
     }
 }

@@ -1,44 +1,35 @@
 //! The tables and the statements for each load.
 
-use crate::plan::{Load, Market, ZIPF_EXPONENT};
+use crate::plan::{Load, Tickets};
 
 /// Creates the tables.
 pub fn schema(load: Load) -> &'static str {
     match load {
-        Load::Market(_) => include_str!("../../sql/market.sql"),
-        Load::Baskets { .. } => include_str!("../../sql/shop.sql"),
-        Load::Sale { .. } => include_str!("../../sql/sale.sql"),
+        Load::Market { .. } | Load::Batches => include_str!("../../sql/market.sql"),
+        Load::Sale(_) => include_str!("../../sql/sale.sql"),
     }
 }
 
 /// Returns `t` if the stocks match the orders.
 pub fn consistency(load: Load) -> &'static str {
     match load {
-        Load::Market(_) => include_str!("../../sql/market-consistency.sql"),
-        Load::Baskets { .. } => include_str!("../../sql/shop-consistency.sql"),
-        Load::Sale { .. } => include_str!("../../sql/sale-consistency.sql"),
+        Load::Market { .. } | Load::Batches => include_str!("../../sql/market-consistency.sql"),
+        Load::Sale(_) => include_str!("../../sql/sale-consistency.sql"),
     }
 }
 
 /// The scripts for pgbench, each with its weight.
 pub fn scripts(load: Load) -> Vec<(String, u32)> {
     match load {
-        Load::Market(Market { stocks, trades_percent, is_skewed }) => {
-            let last = stocks - 1;
-            let choice = if is_skewed {
-                format!("random_zipfian(0, {last}, {ZIPF_EXPONENT})")
-            } else {
-                format!("random(0, {last})")
-            };
-            let script = |statement| format!("\\set stock {choice}\n{statement}");
+        Load::Batches => Vec::new(),
+        Load::Market { stocks, trades_percent } => {
+            let script = |statement| format!("\\set stock random(0, {})\n{statement}", stocks - 1);
             vec![
                 (script(include_str!("../../sql/market-trade.sql")), trades_percent),
                 (script(include_str!("../../sql/market-lookup.sql")), 100 - trades_percent),
             ]
         }
-        Load::Sale { is_sold_out: false } => vec![(include_str!("../../sql/sale-open.sql").into(), 1)],
-        Load::Sale { is_sold_out: true } => vec![(include_str!("../../sql/sale-sold-out.sql").into(), 1)],
-        Load::Baskets { has_accounts: false } => vec![(include_str!("../../sql/shop-baskets.sql").into(), 1)],
-        Load::Baskets { has_accounts: true } => vec![(include_str!("../../sql/shop-positions.sql").into(), 1)],
+        Load::Sale(Tickets::Plenty) => vec![(include_str!("../../sql/sale-open.sql").into(), 1)],
+        Load::Sale(Tickets::SoldOut) => vec![(include_str!("../../sql/sale-sold-out.sql").into(), 1)],
     }
 }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use bazaar_client::load::generator::Target;
 use bazaar_harness::{
     faults::zones::NearPort,
     ports::Ports,
@@ -21,7 +22,7 @@ use tempfile::TempDir;
 
 use super::{pgbench, script};
 use crate::{
-    bazaar::client::{Client, Server},
+    load,
     measure::{child, load_result::LoadResult, machine, usage::Group, zones},
     plan::Load,
 };
@@ -83,18 +84,18 @@ impl Postgres {
         let _near = zones::near_clients(ports.get(SERVERS))?;
         let mut cluster = Self { http: None, servers, _near, ports, folder, programs, wrapper, load };
         cluster.start_all().await?;
-        if matches!(load, Load::Market(_)) {
+        if matches!(load, Load::Market { .. }) {
             cluster.start_http().await?;
         }
         Ok(cluster)
     }
 
     async fn start_http(&mut self) -> Result<()> {
-        let (address, _) = self.endpoint()?;
+        let address = format!("127.0.0.1:{}", self.port(SERVERS));
         let primary = format!("host=127.0.0.1 port={} user={USER}", self.port(0));
         let log = self.folder.path().join("http.log");
         self.http = Some(child::start(&child::wrapper(None), &binary("postgres-http"), [address, primary], &log)?);
-        wait_until("the HTTP server of PostgreSQL listens", || async { Client::connect(&*self).await.ok() })
+        wait_until("the HTTP server of PostgreSQL listens", || async { self.target().ok()?.connect().await.ok() })
             .await
             .map(drop)
     }
@@ -206,11 +207,10 @@ impl Postgres {
     fn data(&self, server: u16) -> String {
         self.folder.path().join(format!("s{server}")).to_string_lossy().into_owned()
     }
-}
 
-impl Server for Postgres {
-    fn endpoint(&self) -> Result<(String, Connector)> {
-        Ok((format!("127.0.0.1:{}", self.port(SERVERS)), Connector::default()))
+    /// The HTTP server in front of the primary.
+    pub fn target(&self) -> Result<Target> {
+        load::target(&format!("http://127.0.0.1:{}", self.port(SERVERS)), &Connector::default())
     }
 }
 

@@ -2,14 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
 use bazaar_protocol::status::summary::Spread;
 use serde::Serialize;
 
-use crate::measure::{
-    repeat::Repeat,
-    usage::{Group, resident_mib},
-};
+use crate::measure::repeat::Repeat;
 
 /// A row is marked as noisy if other programs and guests used more of the machine's CPU.
 pub const NOISE_PERCENT_MAX: f64 = 10.0;
@@ -29,25 +25,14 @@ pub struct Point {
     pub others_percent: f64,
     /// CPU share of everything on this machine.
     pub busy_percent: Spread,
-    /// By group of processes, like the next two fields.
+    /// By group of processes.
     pub cpu_us_per_operation: BTreeMap<String, f64>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub written_bytes_per_operation: BTreeMap<String, f64>,
-    /// At the end of the row.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub resident_mib: BTreeMap<String, f64>,
-    /// Mean time of each stage of a trade.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub stages_us: BTreeMap<String, f64>,
     /// The same load on PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<Box<Point>>,
     /// The same requests to PostgreSQL behind a minimal HTTP server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres_over_http: Option<Box<Point>>,
-    /// The lowest [`Self::ratio`] that meets the goal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub goal: Option<f64>,
 }
 
 impl Point {
@@ -64,24 +49,10 @@ impl Point {
             lookups_us: lookups_us(&repeats),
             others_percent: spread(&others).max,
             busy_percent: spread(&|repeat| repeat.usage.busy_percent),
-            cpu_us_per_operation: per_operation(&repeats, |repeat| &repeat.usage.cpu_s, |cpu_s| cpu_s * 1e6),
-            written_bytes_per_operation: per_operation(
-                &repeats,
-                |repeat| &repeat.usage.written_bytes,
-                |bytes| bytes as f64,
-            ),
-            resident_mib: BTreeMap::new(),
-            stages_us: BTreeMap::new(),
+            cpu_us_per_operation: cpu_us_per_operation(&repeats),
             postgres: None,
             postgres_over_http: None,
-            goal: None,
         }
-    }
-
-    /// Adds the current memory of these processes.
-    pub fn with_memory(mut self, groups: &[Group]) -> Result<Self> {
-        self.resident_mib = resident_mib(groups)?;
-        Ok(self)
     }
 
     /// The rate as a multiple of PostgreSQL's.
@@ -106,16 +77,12 @@ fn lookups_us(repeats: &[Repeat]) -> BTreeMap<String, f64> {
     [("p50", p50s), ("p99", p99s)].into_iter().filter_map(|(name, all)| Some((name.to_owned(), median(all)?))).collect()
 }
 
-/// The usage of each group in all repeats, divided by the number of operations.
-fn per_operation<T: Copy>(
-    repeats: &[Repeat],
-    usage: impl Fn(&Repeat) -> &BTreeMap<String, T>,
-    value: impl Fn(T) -> f64,
-) -> BTreeMap<String, f64> {
+/// The CPU time of each group in all repeats, in microseconds, divided by the number of operations.
+fn cpu_us_per_operation(repeats: &[Repeat]) -> BTreeMap<String, f64> {
     let operations: u64 = repeats.iter().map(|repeat| repeat.result.operations).sum();
     let mut sums: BTreeMap<String, f64> = BTreeMap::new();
-    for (name, amount) in repeats.iter().flat_map(&usage) {
-        *sums.entry(name.clone()).or_default() += value(*amount) / operations.max(1) as f64;
+    for (name, cpu_s) in repeats.iter().flat_map(|repeat| &repeat.usage.cpu_s) {
+        *sums.entry(name.clone()).or_default() += cpu_s * 1e6 / operations.max(1) as f64;
     }
     sums
 }
@@ -132,7 +99,6 @@ pub(crate) mod tests {
             stolen_percent: 1.0,
             busy_percent: 90.0,
             cpu_s: [("leader".to_owned(), leader_cpu_s), ("client".to_owned(), 0.01)].into(),
-            written_bytes: [("leader".to_owned(), 500_000)].into(),
         };
         let result =
             LoadResult { operations: 1_000, rate_per_s, p50_ms: 1.0, p99_ms: 7.0, lookups_us: Some((90, 400)) };
@@ -145,7 +111,6 @@ pub(crate) mod tests {
             Point::new("trades-64", 64, vec![one(100.0, 0.02, 1.0), one(300.0, 0.04, 9.5), one(200.0, 0.03, 2.0)]);
         assert_eq!(point.rate_per_s, Spread { median: 200.0, min: 100.0, max: 300.0 });
         assert!((point.cpu_us_per_operation["leader"] - 30.0).abs() < 1e-9);
-        assert_eq!(point.written_bytes_per_operation["leader"].round(), 500.0);
         assert_eq!((point.others_percent, point.is_noisy()), (10.5, true), "the worst repeat counts");
     }
 

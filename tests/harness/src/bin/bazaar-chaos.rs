@@ -1,6 +1,7 @@
 //! `bazaar-chaos`: injects random faults into clusters under load and checks everything that clients saw.
 
 use std::{
+    path::PathBuf,
     process::ExitCode,
     time::{Duration, Instant},
 };
@@ -10,7 +11,6 @@ use bazaar_harness::{
     Cluster,
     chaos::{Chaos, Fault, Report, prepare_cluster},
     cluster::FRONTENDS_MAX,
-    networks::{self, Options},
     process::interrupted,
 };
 use bazaar_server::process::{
@@ -23,7 +23,6 @@ use clap::Parser;
 const ROUND_MAX: Duration = Duration::from_secs(180);
 /// No new round starts if less time than this is left.
 const ROUND_MIN: Duration = Duration::from_secs(20);
-const RANDOM_ONLY: [&str; 4] = ["minutes", "seed", "faults", "frontends"];
 
 /// Injects random faults into a cluster under load, and checks everything that its clients saw.
 ///
@@ -42,14 +41,9 @@ struct Arguments {
     /// Number of frontends.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: u16,
-    /// Instead of random faults, give every link every fault in every direction.
-    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
-    matrix: bool,
-    /// Instead of random faults, measure distance, slow parts and failovers, also of etcd.
-    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
-    table: bool,
-    #[command(flatten)]
-    options: Options,
+    /// Folder with the programs to test [default: that of this program].
+    #[arg(long, value_parser = |folder: &str| std::fs::canonicalize(folder))]
+    programs: Option<PathBuf>,
 }
 
 // One thread for the clients, like in the tests (`tests/e2e/chaos.rs`).
@@ -59,13 +53,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<()> {
-    let Arguments { minutes, seed, faults, frontends, matrix, table, options } = arguments;
-    if matrix {
-        return networks::matrix::run(&options);
-    }
-    if table {
-        return networks::table::run(&options);
-    }
+    let Arguments { minutes, seed, faults, frontends, programs } = arguments;
     ensure!(
         minutes > 0.0 && minutes < 100_000.0,
         "--minutes: expected a number above 0 and below 100000, got {minutes}"
@@ -77,7 +65,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         let end_of_round = end.min(Instant::now() + ROUND_MAX);
         print_line(format_args!("seed {seed}: {frontends} frontends, {} kinds of faults", faults.len()));
         let mut cluster = prepare_cluster(frontends)?;
-        cluster.programs.clone_from(&options.programs);
+        cluster.programs.clone_from(&programs);
         let round = run_round(cluster, seed, &faults, end_of_round);
         tokio::select! {
             report = round => all.merge(report?),

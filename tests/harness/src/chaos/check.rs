@@ -28,7 +28,7 @@ pub enum Check {
 }
 
 impl Check {
-    /// Whether the check covers a guarantee to clients. Breaking a rule on purpose must violate one of these.
+    /// Whether the check covers a guarantee to clients.
     pub fn is_client_guarantee(self) -> bool {
         matches!(self, Self::Answers | Self::Linearizability | Self::Orders)
     }

@@ -10,7 +10,6 @@ mod disks;
 mod fault;
 mod links;
 mod members;
-mod mutants;
 mod overlap;
 mod processes;
 mod recovery;
@@ -40,7 +39,6 @@ use crate::{
 
 pub use check::Check;
 pub use fault::Fault;
-pub use mutants::{Detection, MUTANTS, Mutant};
 pub use report::Report;
 
 /// After this many faults, lookups must succeed at every endpoint too, not only trades.
@@ -56,11 +54,7 @@ const CONFIG: &str = "raft.snapshot_every_entries = 2000\nraft.log_kept_entries 
 
 /// Prepares a cluster for [`Chaos::start_with_all_faults`].
 pub fn prepare_cluster(frontends: u16) -> Result<Cluster> {
-    prepare_cluster_with(frontends, "")
-}
-
-fn prepare_cluster_with(frontends: u16, extra_config: &str) -> Result<Cluster> {
-    Ok(Cluster::prepare(&format!("{CONFIG}\n{extra_config}"))?.with_product_timeouts()?.with_frontends(frontends))
+    Ok(Cluster::prepare(CONFIG)?.with_product_timeouts()?.with_frontends(frontends))
 }
 
 /// A cluster with clients, into which faults are injected.

@@ -7,7 +7,9 @@ use bazaar_order_raft::state_machine::{
 };
 
 use super::{Cluster, Name, REPLICAS};
-use crate::{print_detail, wait_until};
+use bazaar_server::process::output::print_line;
+
+use crate::wait_until;
 
 impl Cluster {
     /// Waits until all replicas have applied the same log entries, kills all processes, and compares the databases row by row:
@@ -38,7 +40,7 @@ impl Cluster {
                 difference(first, &stored)
             );
         }
-        print_detail(format_args!(
+        print_line(format_args!(
             "all replicas store the same {} rows at log index {applied}",
             rows.map_or(0, |rows| rows.len())
         ));

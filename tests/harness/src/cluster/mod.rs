@@ -60,10 +60,6 @@ pub const REPLICAS: [u64; 3] = [1, 2, 3];
 const REPLICAS_MAX: u64 = 5;
 /// How long a command of the client may take: a workload reads back everything it did before it exits.
 const FINISH_MAX: Duration = Duration::from_secs(180);
-/// The program, and its variant whose rules can be broken, which `scripts/check/mutants` builds.
-const REPLICA_BINARIES: [&str; 2] = ["bazaar-order-raft", "../mutants/release/bazaar-order-raft"];
-const CATALOG_BINARIES: [&str; 2] = ["bazaar-catalog", "../mutants/release/bazaar-catalog"];
-const FRONTEND_BINARIES: [&str; 2] = ["bazaar-frontend", "../mutants/release/bazaar-frontend"];
 pub const FRONTENDS_MAX: u16 = 4;
 /// The initial quantity of each stock.
 pub const LISTED_QUANTITY: u64 = 1_000_000;
@@ -99,8 +95,6 @@ pub struct Cluster {
     uses_tls: bool,
     /// The token that all requests and commands of the test carry.
     token: Option<&'static str>,
-    /// The rule of `tests/mutants.patch` that all processes break.
-    mutant: Option<&'static str>,
     /// Preloaded into each process to inject disk and clock faults.
     shim: Option<Shim>,
     /// The folder with the programs of another version, for processes that start from now on.
@@ -171,12 +165,6 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Makes all processes break a rule of `tests/mutants.patch`. Call it before any process starts. `scripts/check/mutants` builds
-    /// the programs.
-    pub fn with_mutant(self, mutant: &'static str) -> Self {
-        Self { mutant: Some(mutant), ..self }
-    }
-
     /// Gives each process its own network namespace. Call it before any process starts.
     pub fn create_network(&mut self) -> Result<()> {
         // Also for replicas that join later.
@@ -225,7 +213,6 @@ impl Cluster {
             frontends: 1,
             uses_tls: false,
             token: None,
-            mutant: None,
             shim: None,
             programs: None,
         };
@@ -311,24 +298,23 @@ impl Cluster {
         if !matches!(name, Name::Frontend(_)) {
             arguments.extend(["--data".into(), text(self.data(name))]);
         }
-        let binaries = match name {
-            Name::Catalog => CATALOG_BINARIES,
+        let program = match name {
+            Name::Catalog => "bazaar-catalog",
             Name::Frontend(number) => {
                 for (listener, flag) in (0..).zip(["--public", "--internal", "--admin"]) {
                     arguments.extend([flag.into(), self.address(frontend_port(number) + listener)]);
                 }
-                FRONTEND_BINARIES
+                "bazaar-frontend"
             }
             Name::Replica(id) => {
                 arguments.extend(["--id".into(), id.to_string()]);
                 if bootstrap {
                     arguments.extend(["--bootstrap".into(), "test-cluster".into()]);
                 }
-                REPLICA_BINARIES
+                "bazaar-order-raft"
             }
         };
-        let [real, mutant] = binaries;
-        (if self.mutant.is_some() { mutant } else { real }, arguments)
+        (program, arguments)
     }
 
     /// Starts a process without waiting until it is ready.
@@ -345,7 +331,6 @@ impl Cluster {
         prefix.extend(["env", "BAZAAR_FRONTEND_THREADS=3"].map(String::from));
         prefix.extend(wrapper.iter().map(|word| (*word).to_owned()));
         prefix.push("env".into());
-        prefix.extend(self.mutant.map(|mutant| format!("BAZAAR_MUTANT={mutant}")));
         if let Some(shim) = &self.shim {
             prefix.extend(shim.variables(name, &self.data(name))?);
         }

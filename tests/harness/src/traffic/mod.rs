@@ -19,6 +19,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_oracle::CommittedLog;
+use bazaar_server::process::output::print_line;
 use reqwest::RequestBuilder;
 use tokio::{task::JoinSet, time::timeout};
 
@@ -28,7 +29,6 @@ use crate::{
     Cluster, Name,
     chaos::Check,
     cluster::REPLICAS,
-    print_detail,
     traffic::recorder::Recorder,
     wait::{WAIT_MAX, wait_until},
 };
@@ -211,7 +211,7 @@ impl Traffic {
         let started = Instant::now();
         let exchanges = &self.shared.recorder.history().exchanges;
         bazaar_oracle::check(&self.log.commands()?, exchanges).context(Check::Linearizability)?;
-        print_detail(format_args!(
+        print_line(format_args!(
             "{} requests match {} log entries (checked in {:.1?})",
             exchanges.len(),
             self.log.last_index(),
@@ -254,7 +254,7 @@ impl Traffic {
             return Err(self.diagnose(cluster, error).await);
         }
         for endpoint in &self.endpoints {
-            print_detail(endpoint.summary());
+            print_line(endpoint.summary());
         }
         self.check_with_oracle(cluster).await?;
         let records = cluster.folder().join("accepted");

@@ -1,23 +1,22 @@
 //! Reads files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
 //!
-//! Such files often come from a spreadsheet or another shop, with their own encoding, delimiter and number format. A
-//! wrong guess would sell goods at the wrong price. So nothing is dropped or changed silently: a value is read exactly,
-//! or a note says how it was read, or the whole file is rejected.
+//! Such files often come from a spreadsheet or another shop, with their own encoding, delimiter and columns. A wrong
+//! guess about a number would sell goods at the wrong price. So numbers have one form, and nothing is dropped silently:
+//! a note says what was ignored, or the whole file is rejected.
 //!
 //! [`import_stocks`] does the work; begin reading there. It decodes the bytes and splits them into fields of text, as
-//! TOML or with `csv.rs`. For CSV, `numbers.rs` then rewrites the numbers in plain form. Last, each stock is validated
-//! and becomes a [`Row`]. Faults are collected with their line numbers, so that one error reports several.
+//! TOML or with `csv.rs`. Then each stock is validated and becomes a [`Row`].
+//! Faults are collected with their line numbers, so that one error reports several.
 //!
 //! ```text
 //! Name;Price;Quantity;Colour
-//! Mug;12,50 €;40;blue
+//! Mug;12.50;40;blue
 //! ```
 //!
-//! This file gives 40 mugs at 12.50, and two notes: the currency sign and the column `Colour` were ignored. The catalog
+//! This file gives 40 mugs at 12.50, and a note that the column `Colour` was ignored. The catalog
 //! reads its file with the stricter [`parse_stocks`], for which any note is an error.
 
 mod csv;
-mod numbers;
 
 use std::collections::HashMap;
 
@@ -48,7 +47,7 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     if !import.notes.is_empty() {
         let fields = FIELDS.join(", ");
         let notes = import.notes.join("; ");
-        return Err(ConfigError(format!("expected only plain numbers and the columns {fields} ({notes})")));
+        return Err(ConfigError(format!("expected only the columns {fields} ({notes})")));
     }
     let listing = |row: &Row| Listing {
         key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
@@ -102,7 +101,7 @@ impl Row {
 pub struct Import {
     /// The stocks of the file. There is at least one, and no name appears twice.
     pub stocks: Vec<Row>,
-    /// What was ignored or interpreted. The caller must show these to the user.
+    /// What was ignored. The caller must show these to the user.
     pub notes: Vec<String>,
 }
 
@@ -126,7 +125,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
         (Vec::new(), toml_entries(text, &mut faults)?)
     } else {
         let (mut entries, ignored) = csv::entries(text, renamed, purpose, &mut faults)?;
-        let mut notes = numbers::normalize(&mut entries, &mut faults);
+        let mut notes = Vec::new();
         if !ignored.is_empty() {
             notes.push(format!("ignored columns: {}", ignored.join(", ")));
             // Shops export rows that are not articles, such as further pictures or the parent of several variants.
@@ -156,7 +155,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     }
 }
 
-/// Decodes a file as UTF-8, as UTF-16 with a byte order mark, or else as Windows-1252. A wrong guess cannot change a
+/// Decodes a file as UTF-8, as UTF-16 with a byte order mark, or else as Latin-1. A wrong guess cannot change a
 /// stock, because names and digits are ASCII.
 fn decode(file: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
@@ -169,8 +168,7 @@ fn decode(file: &[u8]) -> String {
         ([0xff, 0xfe, ..], _) => utf16(u16::from_le_bytes),
         ([0xfe, 0xff, ..], _) => utf16(u16::from_be_bytes),
         ([0xef, 0xbb, 0xbf, ..], _) => String::from_utf8_lossy(file).into_owned(),
-        // Excel writes Windows-1252 by default. Of its differences from Latin-1, only the euro sign matters here.
-        _ => file.iter().map(|byte| if *byte == 0x80 { '€' } else { char::from(*byte) }).collect(),
+        _ => file.iter().copied().map(char::from).collect(),
     }
 }
 
@@ -237,7 +235,7 @@ impl RawStock {
         for name in purpose.required_fields().iter().filter(|name| self.field(name).is_none()) {
             faults.add(self.line, format!("{name} is missing"));
         }
-        let name = self.read("name", faults, StockName::new);
+        let name = self.read("name", faults, name);
         let quantity = self.read("quantity", faults, |text| amount(text, 0));
         let values = Update {
             price: self.read("price", faults, price),
@@ -272,14 +270,21 @@ impl RawStock {
     }
 }
 
-/// Parses a price, and rejects one that has an exponent or would have to be rounded.
+/// Parses a price in the one form that means the same in every country. "1.500" and "1,500" do not.
 fn price(text: &str) -> Result<Cents, InvalidValue> {
-    // Parsing alone would round 1.00000001, and accept 1.23E+05, from which a spreadsheet has cut digits.
-    let decimals = text.split_once('.').map_or(0, |(_, decimals)| decimals.trim_end_matches('0').len());
-    if text.parse::<Cents>().is_ok() && (decimals > 2 || text.contains(['e', 'E'])) {
-        return Err(InvalidValue("price must have at most two decimals and no exponent".into()));
+    let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
+    if decimals.len() > 2 || !(whole.bytes().chain(decimals.bytes())).all(|byte| byte.is_ascii_digit()) {
+        return Err(InvalidValue("price must look like 1234.50: digits, a point, and at most two decimals".into()));
     }
     text.parse()
+}
+
+/// Parses the name of a stock. A spreadsheet turns a barcode into 4.00638E+12, which would pass as a name.
+fn name(text: &str) -> Result<StockName, InvalidValue> {
+    if text.contains("E+") && text.parse::<f64>().is_ok() {
+        return Err(InvalidValue("stock name is a rounded number; export it as text".into()));
+    }
+    StockName::new(text)
 }
 
 /// Parses the limit of a quantity: a whole number from 1, or the word `none` for no limit.
@@ -290,7 +295,9 @@ pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
 /// Parses a number of units from `min` to [`STOCK_QUANTITY_MAX`].
 fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
     let amount = text.parse().ok().filter(|amount| (min..=STOCK_QUANTITY_MAX).contains(amount));
-    amount.ok_or_else(|| InvalidValue(format!("expected a whole number from {min} to {STOCK_QUANTITY_MAX}")))
+    amount.ok_or_else(|| {
+        InvalidValue(format!("expected a whole number from {min} to {STOCK_QUANTITY_MAX}, in digits only"))
+    })
 }
 
 /// Splits a TOML file into stocks that are not validated yet, one for each `[[stock]]` table.

@@ -1,9 +1,7 @@
 //! Runs a new cluster of the service, with TLS and tokens.
 
-pub mod client;
-pub mod stages;
-
 use anyhow::{Context, Result, ensure};
+use bazaar_client::load::generator::Target;
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
@@ -11,13 +9,15 @@ use bazaar_harness::{
     wait_until,
 };
 use bazaar_protocol::api::{Data, StockView};
-use bazaar_server::security::auth::tokens;
+use bazaar_server::security::{auth::tokens, tls::Connector};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
-use crate::measure::{child, usage::Group, zones};
-
-const TOKEN: &str = "a-token-of-the-usual-length-only-for-this-benchmark";
+use crate::{
+    load::{self, TOKEN},
+    measure::{child, usage::Group, zones},
+    plan::STOCKS,
+};
 
 /// A running cluster. Dropping it kills the processes and removes their data.
 #[derive(Debug)]
@@ -34,14 +34,14 @@ pub struct ClusterStatus {
 }
 
 impl Bazaar {
-    /// Starts a new cluster with this many stocks, those of the sale and the default settings, and waits until it accepts trades.
-    pub async fn start(stocks: usize) -> Result<Self> {
+    /// Starts a new cluster with the default settings, and waits until it accepts trades.
+    pub async fn start() -> Result<Self> {
         // The benchmark's own checks read without a token. A token that is sent is always verified.
         let mut cluster =
             Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?.with_product_timeouts()?;
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
         std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
-        cluster.write_stocks((0..stocks).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
+        cluster.write_stocks((0..STOCKS).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
         let sale = [("Ticket", LISTED_QUANTITY), ("SoldOut", 0)].map(|(name, quantity)| {
             format!("[[stock]]\nname = '{name}'\nprice = 49\nquantity = {quantity}\nmax_per_account = 4\n")
         });
@@ -90,7 +90,7 @@ impl Bazaar {
         Ok(serde_json::from_value::<Data<T>>(body)?.data)
     }
 
-    pub fn cluster(&self) -> &Cluster {
-        &self.cluster
+    pub fn target(&self) -> Result<Target> {
+        load::target(&self.cluster.url(), &Connector::load(self.cluster.certificate("authority.pem"), None)?)
     }
 }

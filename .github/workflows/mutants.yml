@@ -1,0 +1,18 @@
+# Checks once a week that the tests notice the deliberate bugs of tests/mutants.patch. An ordinary change need not.
+name: mutants
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  mutants:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/check/mutants

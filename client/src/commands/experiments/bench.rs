@@ -1,0 +1,146 @@
+//! `bazaar bench`: measures how many requests per second a cluster serves, and with what latency.
+//!
+//! The requests come from [`crate::load::generator`], like those behind the figures in our documentation.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use bazaar_server::process::open_files;
+use bazaar_shop::StockName;
+use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
+use http::header::AUTHORIZATION;
+use serde::Serialize;
+
+use super::stocks::{Policy, StockArgs};
+use crate::{
+    context::Context,
+    load::{
+        generator::{Client, Target, Traffic, measure},
+        latency::{LatencySummary, ms},
+        stats::Errors,
+        table::{ResultRow, results_table},
+    },
+    output::{Report, advice, counted, terminal},
+};
+
+/// The upper bound of `--connections`. Each connection needs a local port, and Linux offers about 28,000 by default.
+const CONNECTIONS_MAX: u64 = 20_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// Trades (POST /orders).
+    Trade,
+    /// Lookups of stocks (GET /stocks/{name}).
+    Lookup,
+    /// Lookups and trades; a third are trades.
+    Mixed,
+    /// Batches of trades (POST /orders/batch).
+    Batch,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar bench
+  bazaar bench --kind lookup --connections 256
+  bazaar bench --kind batch --batch-size 1000 --connections 4 --output json
+
+Each connection sends a request when it has the response to the previous one. This measures the highest throughput. The
+exit code is 0 only if no request failed.
+
+It trades stocks of its own. If it cannot add them, it uses the existing ones, and on a terminal asks first.";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct BenchArgs {
+    /// Kind of requests to send.
+    #[arg(long, value_enum, default_value = "trade")]
+    pub kind: Kind,
+    /// Number of connections. Each sends one request at a time.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CONNECTIONS_MAX))]
+    pub connections: u64,
+    /// Duration of the measurement, in seconds.
+    #[arg(long, default_value_t = 10, value_name = "SECONDS",
+          value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub duration_s: u64,
+    /// Duration of the warm-up before the measurement, in seconds.
+    #[arg(long, default_value_t = 2, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    pub warm_up_s: u64,
+    /// Trades per batch, with --kind batch.
+    #[arg(long, default_value_t = 64, value_parser = RangedU64ValueParser::<usize>::from(1..=BATCH_TRADES_MAX as u64))]
+    pub batch_size: usize,
+    #[command(flatten)]
+    pub stocks: StockArgs,
+}
+
+/// The results of `bazaar bench`, without the warm-up.
+#[derive(Debug, Serialize)]
+struct BenchReport {
+    kind: Kind,
+    connections: u64,
+    /// The number of lookups and accepted trades. Each trade of a batch counts.
+    operations: u64,
+    /// Operations per second.
+    rate_per_s: f64,
+    #[serde(flatten)]
+    latency: LatencySummary,
+    errors: Errors,
+}
+
+impl Report for BenchReport {
+    fn to_text(&self, colour: bool) -> String {
+        let row = ResultRow::default()
+            .cell("KIND", format!("{:?}", self.kind).to_lowercase())
+            .cell("CONNECTIONS", self.connections)
+            .cell("RATE/S", format!("{:.0}", self.rate_per_s))
+            .percentiles(&self.latency)
+            .cell("MAX MS", ms(self.latency.max_ms))
+            .cell("OPERATIONS", self.operations)
+            .cell("ERRORS", self.errors.values().sum::<u64>());
+        let errors = self.errors.iter().map(|(error, count)| format!("\n{count} x {error}"));
+        results_table([row], colour) + &errors.collect::<String>()
+    }
+}
+
+/// Runs `bazaar bench` and prints its report. Fails if any request failed, or if none succeeded.
+pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
+    open_files::raise_limit(args.connections)?;
+    let policy = if args.kind == Kind::Lookup { Policy::ReadOnly } else { Policy::OwnOrAsk };
+    let bench = async |stocks| terminal::interruptible(warm_up_and_measure(context, &args, stocks)).await;
+    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
+    let report = args.stocks.run(context, policy, None, Duration::ZERO, bench).await?;
+    context.printer.print(&report);
+    ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
+    ensure!(report.errors.is_empty(), "found {}", counted(report.errors.values().sum::<u64>(), "error"));
+    Ok(())
+}
+
+async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) -> Result<BenchReport> {
+    let access = context.frontend.access();
+    let mut target = Target::new(context.frontend.url(), access.connector())?;
+    if let Some(token) = access.authorization() {
+        target.headers.insert(AUTHORIZATION, token.parse()?);
+    }
+    let traffic = match args.kind {
+        Kind::Trade => Traffic::Market { trades_percent: 100 },
+        Kind::Lookup => Traffic::Market { trades_percent: 0 },
+        Kind::Mixed => Traffic::Market { trades_percent: 33 },
+        Kind::Batch => Traffic::Batches { size: args.batch_size },
+    };
+    let take_turn = async |client: &mut Client<'_>| traffic.take_turn(client, &stocks).await;
+    let progress = terminal::live_line(context.printer.format);
+    progress.set_message("warming up");
+    measure(&target, args.connections, Duration::from_secs(args.warm_up_s), &take_turn).await;
+    progress.set_message(format!("measuring for {} s", args.duration_s));
+    let results = measure(&target, args.connections, Duration::from_secs(args.duration_s), &take_turn).await;
+    progress.finish_and_clear();
+    Ok(BenchReport {
+        kind: args.kind,
+        connections: args.connections,
+        operations: results.operations,
+        rate_per_s: results.rate_per_s(),
+        latency: results.latencies.summary(),
+        errors: results.errors,
+    })
+}

@@ -1,0 +1,263 @@
+//! The load generator of `bazaar bench`, and of the benchmarks behind our published figures (`tests/bench`).
+//!
+//! It often runs on the same machine as the servers, so CPU time that it uses is taken from what it measures. Each client
+//! therefore keeps one connection, formats JSON as plain text, does not parse successful responses, and never retries.
+//! To check that the responses are correct, use `bazaar workload`.
+//!
+//! A client sends its next request when it has the response to the last one (a closed loop). That measures the highest
+//! throughput. If the server stalls, each client records only one slow request.
+
+use std::{
+    cell::RefCell,
+    fmt::Write as _,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use bazaar_protocol::{api::ErrorBody, internal::headers::IDEMPOTENCY_KEY, text::url_encoded};
+use bazaar_server::{connection::Connection, security::tls::Connector};
+use bazaar_shop::{Side, StockName};
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+use http::{
+    HeaderMap, Request, Response, StatusCode,
+    header::{CONNECTION, CONTENT_TYPE, HOST},
+};
+use rand::seq::IndexedRandom;
+use reqwest::Url;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use super::{
+    FAILURE_PAUSE,
+    latency::Latencies,
+    stats::{Errors, per_second},
+};
+
+/// Well above the time for which a frontend retries.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The response to a batch contains this text once for each accepted trade. Counting it is cheaper than parsing the JSON.
+const RECEIPT_MARK: &str = "\"transaction_number\"";
+
+/// The server that is measured.
+#[derive(Debug)]
+pub struct Target {
+    /// The name or IP address that the server's certificate must contain.
+    host: String,
+    /// Where to connect, in the form `host:port`.
+    address: String,
+    connector: Connector,
+    /// The headers of every request.
+    pub headers: HeaderMap,
+}
+
+impl Target {
+    /// Describes the server at `url`. `connector` is used only if that begins with `https`.
+    ///
+    /// # Errors
+    /// If the URL has no host, or needs TLS and `connector` has no certificate authority.
+    pub fn new(url: &str, connector: &Connector) -> Result<Self> {
+        let parsed = Url::parse(url)?;
+        let host = parsed.host_str().with_context(|| format!("invalid URL '{url}': it has no host; check --url"))?;
+        let address = format!("{host}:{}", parsed.port_or_known_default().unwrap_or(80));
+        let connector = match parsed.scheme() {
+            "https" if connector.is_on() => connector.clone(),
+            "https" => bail!("{url} uses TLS; set its certificate authority with --ca"),
+            _ => Connector::default(),
+        };
+        let headers = HeaderMap::from_iter([(HOST, address.parse()?)]);
+        // Certificates have IPv6 addresses without brackets.
+        Ok(Self { host: host.trim_matches(['[', ']']).to_owned(), address, connector, headers })
+    }
+
+    /// Opens a connection to the server.
+    pub async fn connect(&self) -> Result<Connection> {
+        Ok(Connection::open(&self.connector, &self.address, &self.host).await?)
+    }
+}
+
+/// One client, which has at most one request in flight.
+#[derive(Debug)]
+pub struct Client<'a> {
+    target: &'a Target,
+    /// `None` after the connection has broken, or the server has closed it.
+    connection: Option<Connection>,
+}
+
+impl Client<'_> {
+    /// Sends a JSON body with a random idempotency key.
+    pub async fn post(&mut self, path: &str, json: String) -> Result<Response<Bytes>> {
+        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+        self.send(request.header(IDEMPOTENCY_KEY, Uuid::new_v4().to_string()).body(json.into())?).await
+    }
+
+    async fn send(&mut self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.target.connect().await?,
+        };
+        request.headers_mut().extend(self.target.headers.clone());
+        let response = timeout(RESPONSE_TIMEOUT, connection.exchange(request)).await.context("timeout")??;
+        if response.headers().get(CONNECTION).is_none_or(|value| value != "close") {
+            self.connection = Some(connection);
+        }
+        Ok(response)
+    }
+}
+
+/// Returns the body of a response with the status 200. The error of any other names its status and its kind.
+pub fn successful(response: Response<Bytes>) -> Result<Bytes> {
+    if response.status() == StatusCode::OK {
+        return Ok(response.into_body());
+    }
+    let kind = serde_json::from_slice::<ErrorBody>(response.body()).map_or("", |body| body.error.kind.as_str());
+    Err(anyhow!("status {} {kind}", response.status().as_u16()))
+}
+
+/// What the clients send. Each request chooses its stocks at random, and buys or sells one unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Traffic {
+    /// Single trades, and lookups for the rest of 100 percent.
+    Market { trades_percent: u32 },
+    /// Batches with this many trades.
+    Batches { size: usize },
+}
+
+/// What one turn of a client has achieved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Turn {
+    Lookup,
+    /// This many trades or other writes were accepted, and this many rejected.
+    Wrote {
+        accepted: u64,
+        rejected: u64,
+    },
+}
+
+impl Turn {
+    /// A turn that has made one write.
+    pub const WRITE: Self = Self::Wrote { accepted: 1, rejected: 0 };
+}
+
+impl Traffic {
+    /// Sends one request for some of the `stocks`, of which there must be at least one.
+    pub async fn take_turn(self, client: &mut Client<'_>, stocks: &[StockName]) -> Result<Turn> {
+        let stock = || stocks.choose(&mut rand::rng()).expect("a load has stocks");
+        let trade = || {
+            let side = if rand::random() { Side::Buy } else { Side::Sell };
+            format!(r#""name":"{}","type":"{side}","quantity":1"#, stock())
+        };
+        match self {
+            Self::Market { trades_percent } if rand::random_ratio(trades_percent, 100) => {
+                successful(client.post("/orders", format!("{{{}}}", trade())).await?)?;
+                Ok(Turn::WRITE)
+            }
+            Self::Market { .. } => {
+                let request = Request::get(format!("/stocks/{}", url_encoded(stock().as_str())));
+                successful(client.send(request.body(Bytes::new())?).await?)?;
+                Ok(Turn::Lookup)
+            }
+            Self::Batches { size } => {
+                let mut json = String::from(r#"{"orders":["#);
+                for line in 0..size {
+                    let comma = if line == 0 { "" } else { "," };
+                    write!(json, r#"{comma}{{"key":"{}",{}}}"#, Uuid::new_v4(), trade())?;
+                }
+                let request = Request::post("/orders/batch").header(CONTENT_TYPE, "application/json");
+                let body = successful(client.send(request.body((json + "]}").into())?).await?)?;
+                let accepted = str::from_utf8(&body)?.matches(RECEIPT_MARK).count() as u64;
+                Ok(Turn::Wrote { accepted, rejected: (size as u64).saturating_sub(accepted) })
+            }
+        }
+    }
+}
+
+/// The results of all clients.
+#[derive(Debug, Default)]
+pub struct Measurement {
+    /// The number of lookups and of accepted writes. Each trade of a batch counts.
+    pub operations: u64,
+    /// Of all turns that got a successful response.
+    pub latencies: Latencies,
+    /// Of the lookups alone. Among the trades, a slower lookup would go unnoticed.
+    pub lookup_latencies: Latencies,
+    pub errors: Errors,
+    /// From the first request until the last response.
+    pub elapsed: Duration,
+}
+
+impl Measurement {
+    /// Operations per second.
+    pub fn rate_per_s(&self) -> f64 {
+        per_second(self.operations, self.elapsed.as_secs_f64())
+    }
+
+    fn add(&mut self, turn: &Result<Turn>, latency: Duration) {
+        let mut fail = |error: String, count| *self.errors.entry(error).or_default() += count;
+        match *turn {
+            Err(ref error) => return fail(error.to_string().trim_end().to_owned(), 1),
+            Ok(Turn::Lookup) => {
+                self.operations += 1;
+                self.lookup_latencies.record(latency);
+            }
+            Ok(Turn::Wrote { accepted, rejected }) => {
+                self.operations += accepted;
+                if rejected > 0 {
+                    fail("rejected in a batch".into(), rejected);
+                }
+            }
+        }
+        self.latencies.record(latency);
+    }
+}
+
+/// Lets `clients` clients take turns until `duration` is over, and waits for the turns that have begun by then. They all
+/// run on the caller's thread, and connect before the time starts.
+pub async fn measure(
+    target: &Target,
+    clients: u64,
+    duration: Duration,
+    take_turn: impl AsyncFn(&mut Client<'_>) -> Result<Turn>,
+) -> Measurement {
+    // A client that cannot connect tries again in its first turn, where the error is counted.
+    let connect = async |_| Client { target, connection: target.connect().await.ok() };
+    let clients: Vec<Client<'_>> = (0..clients).map(connect).collect::<FuturesUnordered<_>>().collect().await;
+    let results = RefCell::new(Measurement::default());
+    let start = Instant::now();
+    let run = async |mut client: Client<'_>| {
+        while start.elapsed() < duration {
+            let sent = Instant::now();
+            let turn = take_turn(&mut client).await;
+            results.borrow_mut().add(&turn, sent.elapsed());
+            if turn.is_err() {
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
+    };
+    clients.into_iter().map(&run).collect::<FuturesUnordered<_>>().collect::<()>().await;
+    Measurement { elapsed: start.elapsed(), ..results.into_inner() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_header_has_no_user_name() {
+        for (url, expected) in [("http://user:p%40ss@h", "h:80"), ("http://user:pw@[::1]:8080", "[::1]:8080")] {
+            assert_eq!(Target::new(url, &Connector::default()).unwrap().headers[HOST], expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn only_what_was_accepted_counts_as_an_operation() {
+        let mut results = Measurement::default();
+        let refusal = br#"{"error":{"code":503,"message":"m","kind":"no_leader"}}"#;
+        let refused = successful(Response::builder().status(503).body(refusal[..].into()).unwrap());
+        for turn in [Ok(Turn::Lookup), Ok(Turn::Wrote { accepted: 5, rejected: 2 }), refused.map(|_| Turn::WRITE)] {
+            results.add(&turn, Duration::from_millis(1));
+        }
+        assert_eq!((results.operations, results.latencies.count(), results.lookup_latencies.count()), (6, 2, 1));
+        assert_eq!(results.errors, [("rejected in a batch".into(), 2), ("status 503 no_leader".into(), 1)].into());
+    }
+}
