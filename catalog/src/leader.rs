@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind,
+    ApiError, Attempt, CommitStatus, ErrorKind,
     internal::{Submitted, ToReplica},
 };
 use bazaar_server::{RequestContext, link::replicas::Replicas};
@@ -48,14 +48,14 @@ pub(crate) async fn submit(
                 // The outer result says whether a response has arrived, and the inner one is the leader's answer.
                 match reply.map(|reply| reply.map_err(ApiError::from)) {
                     Ok(Ok(submitted)) if submitted.decisions.contains(&Decision::NoSpace) => {
-                        return Err(ApiError::no_space().undecided(before));
+                        return Err(ApiError::no_space().undecided(Attempt::retry_if(before)));
                     }
                     Ok(Ok(submitted)) => return Ok(submitted),
                     // A retry would not help, so give up. The outcome is reported as unknown if an earlier attempt has
                     // lost its response, because this refusal says nothing about that attempt.
                     Ok(Err(error)) if !is_temporary(&error) => {
                         let is_unknown = before || error.kind == ErrorKind::Internal;
-                        return Err(error.undecided(is_unknown));
+                        return Err(error.undecided(Attempt::retry_if(is_unknown)));
                     }
                     // A temporary error: try again.
                     Ok(Err(error)) => maybe_applied = before || error.outcome == Some(CommitStatus::Unknown),

@@ -63,12 +63,21 @@ pub struct Context {
     args: GlobalArgs,
 }
 
+/// What a command uses its [`Context`] for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It sends requests, so the certificates and the token are loaded.
+    Requests,
+    /// It works on files, and must work even if the certificates are missing or invalid.
+    Files,
+}
+
 impl Context {
     /// Builds the context from the global flags. `data` is the value of `--data`, if the command controls a local
-    /// cluster. Certificates and tokens are loaded only if `needs_connection` is set.
+    /// cluster.
     ///
     /// This also records which cluster the user has selected, so that commands in advice can name the same one.
-    pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, needs_connection: bool) -> Result<Self> {
+    pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, purpose: Purpose) -> Result<Self> {
         let has_url = args.url.is_some();
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
         // Advice needs `--config` unless a command without that flag would find the same file.
@@ -81,17 +90,17 @@ impl Context {
         if let Some(url) = &args.url {
             advice::name_url(url);
         }
-        Self::with_config(args, config, needs_connection)
+        Self::with_config(args, config, purpose)
     }
 
     /// Builds the context once the configuration file is known. Without `--url`, the frontend's address comes from that
     /// file. With the operator's bundle, the client gets the frontends on the hosts of all replicas.
-    fn with_config(args: GlobalArgs, config: PathBuf, needs_connection: bool) -> Result<Self> {
+    fn with_config(args: GlobalArgs, config: PathBuf, purpose: Purpose) -> Result<Self> {
         let is_explicit = args.config.is_some();
         let GlobalArgs { url, access, output, color, .. } = args.clone();
-        let operator = if needs_connection { OperatorConfig::beside(&config)? } else { None };
+        let operator = if purpose == Purpose::Requests { OperatorConfig::beside(&config)? } else { None };
         let has_bundle = operator.is_some();
-        let (access, public) = if needs_connection {
+        let (access, public) = if purpose == Purpose::Requests {
             let public = frontend_address(&config, is_explicit)?;
             (access.resolve(&config, operator)?, public)
         } else {
@@ -116,8 +125,7 @@ impl Context {
     /// from `access`, or from the global flags if that is `None`.
     pub(crate) fn connected(&self, access: Option<AccessArgs>) -> Result<Self> {
         let access = access.unwrap_or_else(|| self.args.access.clone());
-        // `true` makes the new context load the certificates and the token.
-        Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), true)
+        Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), Purpose::Requests)
     }
 
     /// Fails if the user gave no `--url` and there is no configuration file. Commands that write call this first,

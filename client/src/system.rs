@@ -23,8 +23,8 @@ pub(crate) enum ProcessState {
 fn read_processes(which: ProcessesToUpdate, environment: UpdateKind) -> Result<System> {
     let mut system = System::new().context("cannot list the processes")?;
     let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environment);
-    // `true` drops processes that have exited from the result.
-    system.refresh_processes_specifics(which, true, details);
+    let forgets_exited = true;
+    system.refresh_processes_specifics(which, forgets_exited, details);
     Ok(system)
 }
 

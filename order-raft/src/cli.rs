@@ -22,7 +22,10 @@ use crate::{
         data_dir::{DATA_FORMAT, DATA_KIND, has_lost_marker},
         log_store::stopped,
     },
-    startup::run::{Listeners, Options, run},
+    startup::{
+        Listeners,
+        run::{Options, run},
+    },
     state_machine::snapshot::stored_position,
 };
 

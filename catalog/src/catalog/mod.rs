@@ -30,11 +30,10 @@ use std::{
 
 use anyhow::anyhow;
 use bazaar_protocol::{
-    ApiError, ErrorKind, MonotonicTime,
+    ApiError, ErrorKind, LogPosition, MonotonicTime,
     api::leases::FrontendStatus,
     config::LeaseConfig,
     internal::{Announcement, CatalogToReplica, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
-    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     Clock, RequestContext, RequestId,

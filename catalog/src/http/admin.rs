@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{extract::State, http::HeaderMap, response::Response};
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, CommitStatus, ErrorKind,
     api::listings::{LISTING_ERRORS, Leader},
     api::{
         Data,
@@ -69,8 +69,8 @@ impl Leader for AppState {
     async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
         let decision = leader::submit(&self.replicas, &[listing], &self.shutdown).await?.decisions.pop();
         decision.ok_or_else(|| {
-            // The change may have been applied, so `undecided(true)` marks the outcome as unknown.
-            ApiError::new(ErrorKind::Internal, "the leader's response contains no result").undecided(true)
+            ApiError::new(ErrorKind::Internal, "the leader's response contains no result")
+                .with_outcome(CommitStatus::Unknown)
         })
     }
 }

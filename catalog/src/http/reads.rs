@@ -8,14 +8,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ClusterNumber, ErrorKind,
+    ClusterNumber, ErrorKind, LogPosition,
     api::{
         Consistency, Data, LookupQuery, StockView,
         schemas::stock_example,
         stock_list::{StockList, StockPageQuery},
     },
     internal::headers,
-    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     ApiFailure, JsonResponse, Query,

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use bazaar_protocol::{MonotonicTime, internal::Announcement, status::raft_view::LogPosition};
+use bazaar_protocol::{LogPosition, MonotonicTime, internal::Announcement};
 use bazaar_shop::StockName;
 
 /// An announcement that has not ended.

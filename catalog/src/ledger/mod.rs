@@ -56,13 +56,12 @@ mod tests;
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use bazaar_protocol::{
-    MonotonicTime,
+    LogPosition, MonotonicTime,
     api::stock_list::{StockList, StockPage},
     config::LeaseConfig,
     internal::{
         Announcement, AwaitedReading, Fetch, InvalidatedStocks, LeaseGrant, PREFETCHES_MAX, PublishReply, Wait,
     },
-    status::raft_view::LogPosition,
 };
 use bazaar_shop::{Stock, StockName, digest::StocksChecksum};
 
@@ -369,7 +368,7 @@ impl Ledger {
         results
     }
 
-    /// Like [`Self::fetch`], with `awaited` as in [`Self::peek`].
+    /// Like [`Self::fetch`]. If the entry `awaited` is not visible yet, the result says to wait.
     fn fetch_after(
         &mut self,
         cache: CacheId,
@@ -391,14 +390,15 @@ impl Ledger {
         Reading { cacheable, ..reading }
     }
 
-    /// Looks up a stock for a reader that will not cache the result. `awaited` is what [`Self::entry_to_await`]
-    /// returned when the lookup arrived.
+    /// Looks up a stock for a reader that will not cache the result. If the entry `awaited` is not visible yet, the
+    /// result says to wait. [`Self::entry_to_await`] names that entry when the lookup arrives.
     pub fn peek(&self, name: StockName, awaited: Option<LogPosition>, now: MonotonicTime) -> Reading<Option<Stock>> {
         let serving = self.serving_after(awaited, now);
         Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving }
     }
 
-    /// Reads a page of the exposed stocks, or all of them. `awaited` is as in [`Self::peek`].
+    /// Reads a page of the exposed stocks, or all of them. If the entry `awaited` is not visible yet, the result says
+    /// to wait.
     pub fn list(
         &self,
         page: Option<&StockPage>,

@@ -19,14 +19,13 @@ use axum::{
 };
 use bazaar_catalog::{Options, run};
 use bazaar_protocol::{
-    ApiError,
+    ApiError, LogPosition,
     api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
         Announcement, CacheHello, CatalogHello, CatalogToFrontend, CatalogToReplica, ClientHello, FrontendToCatalog,
         LeaseGrant, Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
     },
-    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     ApiFailure, Caller, HttpLimits,

@@ -24,7 +24,10 @@ logging.getLogger("stock_bazaar").addFilter(lambda record: warnings.append(recor
 
 
 class Relay:
-    """Passes requests to the frontend. It withholds their responses while `mode` is "silent"."""
+    """Passes requests to the frontend. It withholds their responses while `mode` is "silent".
+
+    In the mode "brief", it goes down as soon as a stream has started.
+    """
 
     async def start(self, mode):
         self.mode, self.withheld = mode, 0
@@ -50,6 +53,9 @@ class Relay:
                     self.withheld += 1
                     await until(lambda: self.mode != "silent")
                 writer.write(data)
+                if self.mode == "brief" and b"event: start" in data:
+                    self.mode = "down"
+                    break
         writer.close()
 
 
@@ -94,6 +100,16 @@ async def an_outage_does_not_block_the_loop(_):
         relay.mode = "up"
         assert (await buying)["name"] == "S2"
     await failure(BazaarError, pausing)
+
+
+async def a_stream_from_now_misses_nothing_if_it_breaks_before_its_first_event(direct):
+    relay = await Relay().start("brief")
+    async with AsyncBazaar(relay.url) as bazaar:
+        first = asyncio.ensure_future(anext(bazaar.stream_orders("now")))
+        await until(lambda: relay.mode == "down")
+        order = await direct.create_order(BUY, key="now")
+        relay.mode = "up"
+        assert (await first)[1]["number"] == order["number"]
 
 
 async def close_ends_streams(direct):
@@ -226,6 +242,7 @@ signal.alarm(60)
 for test in [
     calls_and_streams_share_a_client,
     an_outage_does_not_block_the_loop,
+    a_stream_from_now_misses_nothing_if_it_breaks_before_its_first_event,
     close_ends_streams,
     close_lets_a_call_finish_but_not_retry,
     a_cancelled_call_is_repeated_with_its_key,

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_protocol::{api::Data, internal::headers};
+use bazaar_protocol::{Attempt, api::Data, internal::headers};
 use bazaar_shop::IdempotencyKey;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use reqwest::{Method, RequestBuilder, header};
@@ -290,7 +290,7 @@ impl Bazaar {
                 () = self.until_silent(url) => Err(Failure::Timeout),
             };
             timeouts.fetch_add(matches!(result, Err(Failure::Timeout)).into(), Ordering::Relaxed);
-            if result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
+            if result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(Attempt::First)) {
                 may_have_happened.store(true, Ordering::Relaxed);
             }
             result

@@ -1,7 +1,7 @@
 //! Why a request has failed, and what that means for a change.
 
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind,
+    ApiError, Attempt, CommitStatus, ErrorKind,
     connection::{handshake_failure, root_cause},
 };
 use bazaar_shop::IdempotencyKey;
@@ -37,7 +37,7 @@ impl Error {
         match last {
             // The key belongs to another request of the caller, which may well have succeeded.
             Failure::Api(ref error) if error.kind == ErrorKind::KeyReused => Self::Failed(last),
-            Failure::Api(ref error) if !last.leaves_trade_unknown(true) => Self::Rejected(error.clone()),
+            Failure::Api(ref error) if !last.leaves_trade_unknown(Attempt::MaybeRetry) => Self::Rejected(error.clone()),
             // A refusal says nothing about earlier attempts: a token can be revoked after one that has succeeded. And
             // in an outage, nobody can say what has become of an earlier call with this key.
             _ if may_have_happened || last.is_retryable() => {
@@ -142,9 +142,9 @@ impl Failure {
         if let Self::Api(error) = self { Some(error.kind) } else { None }
     }
 
-    /// Whether a trade whose request failed in this way may still have happened. `may_be_retry` says whether an earlier
-    /// request may have had the same idempotency key.
-    pub fn leaves_trade_unknown(&self, may_be_retry: bool) -> bool {
+    /// Whether a trade whose request failed in this way may still have happened.
+    pub fn leaves_trade_unknown(&self, attempt: Attempt) -> bool {
+        let may_be_retry = attempt == Attempt::MaybeRetry;
         match self {
             // The server did not see this attempt, so only an earlier attempt can have made the trade.
             Self::Refused | Self::Untrusted(_) => may_be_retry,
@@ -220,7 +220,7 @@ mod tests {
     fn a_trade_failed_only_if_it_certainly_did_not_happen() {
         let answered = |kind, outcome| {
             let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
-            Failure::Api(error).leaves_trade_unknown(false)
+            Failure::Api(error).leaves_trade_unknown(Attempt::First)
         };
         assert!(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
@@ -229,12 +229,15 @@ mod tests {
         assert!(!answered(ErrorKind::InsufficientQuantity, None));
         assert!(answered(ErrorKind::BasketNotFound, Some(CommitStatus::Unknown)));
         for status in [404, 502] {
-            assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(false));
+            assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(Attempt::First));
         }
         assert!(
-            Failure::Timeout.leaves_trade_unknown(false) && Failure::Broken("reset".into()).leaves_trade_unknown(false)
+            Failure::Timeout.leaves_trade_unknown(Attempt::First)
+                && Failure::Broken("reset".into()).leaves_trade_unknown(Attempt::First)
         );
-        assert!(!Failure::Refused.leaves_trade_unknown(false));
-        assert!(!Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(false));
+        assert!(!Failure::Refused.leaves_trade_unknown(Attempt::First));
+        assert!(
+            !Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(Attempt::First)
+        );
     }
 }

@@ -4,7 +4,7 @@
 //! `"15.99".parse::<Cents>()?`. Amounts of money are whole cents, and print with two decimals.
 
 pub use bazaar_protocol::{
-    ApiError, ClusterNumber as Cursor, CommitStatus, ErrorKind,
+    ApiError, Attempt, ClusterNumber as Cursor, CommitStatus, ErrorKind,
     api::{
         BatchResult, ErrorBody, KeyOutcome as KeyResult, KeyedTradeBody, LeaderView as Leader, OrderView as Order,
         RejectionView as Rejection, StockView as Stock, TradeBatchBody, TradeBody, TradeReceipt,

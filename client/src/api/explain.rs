@@ -2,19 +2,10 @@
 
 use bazaar_protocol::{ApiError, ErrorKind};
 
-use crate::{
-    api::frontend::Frontend,
-    output::{
-        advice, counted,
-        exit::{CliError, Failure, advised},
-    },
+use crate::output::{
+    advice, counted,
+    exit::{Failure, advised},
 };
-
-/// Turns a failed request to the frontend into the error of a command. The error has a message that says what to do
-/// next, and the exit code that fits the failure.
-pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
-    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
-}
 
 /// Says what failed and what to do next. `url` is the process that did not answer as expected.
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {

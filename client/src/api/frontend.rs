@@ -17,7 +17,6 @@ use stock_bazaar::{
     types::OrderFilter,
 };
 
-pub use super::explain::explained;
 pub(crate) use super::explain::{sentence, untrusted};
 use crate::{
     api::access::Access,
@@ -204,4 +203,10 @@ pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Fa
     let request = request?;
     dns::prefetch(request.url()).await;
     http::send(RequestBuilder::from_parts(client, request)).await
+}
+
+/// Turns a failed request to the frontend into the error of a command. The error has a message that says what to do
+/// next, and the exit code that fits the failure.
+pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
+    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
 }

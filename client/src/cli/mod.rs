@@ -29,7 +29,7 @@ use crate::{
         },
         trading::{account, basket, orders, query, stocks, trade},
     },
-    context::{Context, GlobalArgs},
+    context::{Context, GlobalArgs, Purpose},
     local_cluster::local_credentials,
     output::{
         exit::{Exit, flags_to_check},
@@ -155,14 +155,13 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command connects to a running process. The other commands also work if the TLS files do not exist.
-    fn needs_connection(&self) -> bool {
+    fn purpose(&self) -> Purpose {
         match self {
             // `bazaar cluster` sets up its connections later, because a local cluster may have its own certificates.
-            Self::Cluster(_) => false,
-            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
-            Self::Setup(_) | Self::Completions(_) | Self::Man(_) => false,
-            _ => true,
+            Self::Cluster(_) => Purpose::Files,
+            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => Purpose::Files,
+            Self::Setup(_) | Self::Completions(_) | Self::Man(_) => Purpose::Files,
+            _ => Purpose::Requests,
         }
     }
 
@@ -246,12 +245,13 @@ pub fn main() -> ExitCode {
 /// Builds the context and runs the command. If the command fails and lacks the credentials of a local cluster that was
 /// started with `--secure`, this also prints how to load them.
 async fn run(cli: Cli) -> Result<()> {
-    let context = Context::new(cli.global, cli.command.data(), cli.command.needs_connection())?;
+    let context = Context::new(cli.global, cli.command.data(), cli.command.purpose())?;
     if cli.command.trades() {
         context.must_name_cluster()?;
     }
-    let lacks_tls =
-        cli.command.needs_connection() && context.is_default_url && !context.frontend.access().connector().is_on();
+    let lacks_tls = cli.command.purpose() == Purpose::Requests
+        && context.is_default_url
+        && !context.frontend.access().connector().is_on();
     let result = dispatch(context.clone(), cli.command).await;
     // An error that still contains the failed request has not been explained, so it names no flags.
     let request = result.as_ref().err().and_then(|error| error.chain().find_map(|cause| cause.downcast_ref()));

@@ -74,6 +74,13 @@ pub struct LatencySummary {
     pub max_ms: f64,
 }
 
+impl ResultRow {
+    /// Adds three cells, with the 50th, 90th and 99th percentile of the latencies in milliseconds.
+    pub fn percentiles(self, latency: &LatencySummary) -> Self {
+        self.cell("P50 MS", ms(latency.p50_ms)).cell("P90 MS", ms(latency.p90_ms)).cell("P99 MS", ms(latency.p99_ms))
+    }
+}
+
 /// Formats milliseconds with two decimals.
 pub fn ms(value: f64) -> String {
     format!("{value:.2}")

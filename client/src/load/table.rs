@@ -1,6 +1,5 @@
 //! The tables in which the commands print their measurements.
 
-use super::latency::{LatencySummary, ms};
 use crate::output::{table, table_text};
 
 /// One row of a table of measurements. Each cell is added together with the heading of its column.
@@ -16,11 +15,6 @@ impl ResultRow {
         self.headings.push(heading);
         self.cells.push(value.to_string());
         self
-    }
-
-    /// Adds three cells, with the 50th, 90th and 99th percentile of the latencies in milliseconds.
-    pub fn percentiles(self, latency: &LatencySummary) -> Self {
-        self.cell("P50 MS", ms(latency.p50_ms)).cell("P90 MS", ms(latency.p90_ms)).cell("P99 MS", ms(latency.p99_ms))
     }
 }
 

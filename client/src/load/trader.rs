@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bazaar_protocol::{ErrorKind, api::TradeBody};
+use bazaar_protocol::{Attempt, ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use stock_bazaar::{
@@ -134,7 +134,10 @@ impl Trader {
         });
         let mut report = report.lock();
         report.add(Request::Trade, &sent, self.shared.start.elapsed());
-        let is_unknown = sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0));
+        let is_unknown = sent
+            .result
+            .as_ref()
+            .is_err_and(|failure| failure.leaves_trade_unknown(Attempt::retry_if(sent.retries > 0)));
         if !is_unknown {
             report.undecided.remove(&key);
         }

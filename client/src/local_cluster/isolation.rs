@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bazaar_protocol::ReplicaId;
+use bazaar_protocol::{ReplicaId, api::Health};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ impl LocalCluster {
         ensure!(!process.is_paused()?, self.paused(name));
         // Signal the replica only after it has answered, which shows that it has installed its signal handler. Before
         // that, the signal would kill the process.
-        let was_isolated = self.is_isolated(process).await;
+        let was_isolated = self.health_of(process).await.map(|health| health.isolated);
         let at = election::now();
         match was_isolated {
             Some(true) => return Ok(Outcome { message: format!("{name} is already isolated; nothing changed"), at }),
@@ -43,7 +43,7 @@ impl LocalCluster {
             }
         }
         // Wait until the replica reports that it is isolated.
-        self.wait_for_isolation(process, true).await?;
+        self.wait_for(process, |health| health.isolated).await?;
         Ok(Outcome { message: format!("isolated {name} from the other replicas"), at })
     }
 
@@ -75,8 +75,7 @@ impl LocalCluster {
             }
         }
         process.heal()?;
-        // Wait until the replica reports that it is no longer isolated.
-        self.wait_for_isolation(process, false).await?;
+        self.wait_for(process, |health| !health.isolated).await?;
         Ok(Some(format!("reconnected {name}")))
     }
 
@@ -89,15 +88,15 @@ impl LocalCluster {
         Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
     }
 
-    /// Asks a replica whether it is isolated. Returns `None` if it does not answer.
-    async fn is_isolated(&self, process: &Running) -> Option<bool> {
-        Some(self.client_of(process)?.health().await.ok()?.isolated)
+    /// The health of a replica; `None` if it does not answer.
+    async fn health_of(&self, process: &Running) -> Option<Health> {
+        self.client_of(process)?.health().await.ok()
     }
 
-    /// Waits until the replica reports that it is isolated, or that it is not if `wanted` is false.
-    async fn wait_for_isolation(&self, process: &Running, wanted: bool) -> Result<()> {
+    /// Waits until a replica that has got a signal reports a health that `is_reached`.
+    async fn wait_for(&self, process: &Running, is_reached: fn(&Health) -> bool) -> Result<()> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        while self.is_isolated(process).await != Some(wanted) {
+        while !self.health_of(process).await.as_ref().is_some_and(is_reached) {
             let name = process.label.name;
             ensure!(
                 Instant::now() < deadline,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_server::process::{output::is_dumb_terminal, start};
+use bazaar_server::process::output::is_dumb_terminal;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
@@ -69,7 +69,7 @@ impl Colour {
 /// Writes an error to standard error, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
     match format {
-        Format::Table => start::print_error(error),
+        Format::Table => bazaar_server::process::output::print_error(error),
         Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
     }
 }

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { once } from "node:events";
+import { createServer as createHttpServer } from "node:http";
 import { createServer, type AddressInfo } from "node:net";
 import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo, type Line } from "stock-bazaar";
 
@@ -99,6 +100,16 @@ const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 const revoked = new Bazaar({ urls: [url, urls[0]], authority, token: "revoked", logger });
 assert.equal((await failure(UnknownOutcome, revoked.createOrder(buy("S1", 1)))).kind, "unauthenticated");
 assert.equal(retries.length, 1);
+// A stream from "now" that breaks before its first event continues where it has started.
+const asked: (string | undefined)[] = [];
+const brief = createHttpServer((request, response) => {
+  const event = asked.push(request.url) === 1 ? "start\nid: 7@c" : "order\nid: 8@c";
+  response.writeHead(200, { "Content-Type": "text/event-stream" }).end(`event: ${event}\ndata: {}\n\n`);
+});
+await once(brief.listen(0, "127.0.0.1").unref(), "listening");
+const briefUrl = `http://127.0.0.1:${(brief.address() as AddressInfo).port}`;
+for await (const _ of new Bazaar({ urls: [briefUrl], logger }).streamOrders({ after: "now" })) break;
+assert.deepEqual(asked.map((path) => new URL(path!, briefUrl).searchParams.get("after")), [null, "7@c"]);
 const patient = new Bazaar({ urls: [url], retrySeconds: 3600, logger });
 await failure(UnknownOutcome, patient.createOrder(buy("S1", 1), { signal: AbortSignal.timeout(100) }));
 

@@ -207,6 +207,22 @@ pub enum CommitStatus {
     Unknown,
 }
 
+/// Whether an earlier request may have had the same idempotency key, and may have taken effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attempt {
+    /// The key is new, or all earlier attempts are known to have had no effect.
+    First,
+    /// A server must assume this of every request whose key the client may have chosen.
+    MaybeRetry,
+}
+
+impl Attempt {
+    /// [`Self::MaybeRetry`] if the condition holds, and otherwise [`Self::First`].
+    pub fn retry_if(condition: bool) -> Self {
+        if condition { Self::MaybeRetry } else { Self::First }
+    }
+}
+
 /// An error, as in `{"error": {"code", "message", "kind", "outcome"}}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, ToSchema)]
 #[error("{message}")]
@@ -307,12 +323,11 @@ impl ApiError {
     /// Sets the `outcome` of a request that has failed before a leader decided it.
     ///
     /// This attempt may have had no effect, but the client needs to know whether *any* attempt with its key had one,
-    /// and only a leader can tell. So the outcome is `unknown` if the request `may_be_retry`, which is true of every
-    /// request whose key the client has chosen. Otherwise the outcome is `not_applied`, unless the error has one
-    /// already.
+    /// and only a leader can tell. So the outcome of a possible retry is `unknown`. That of a first attempt is
+    /// `not_applied`, unless the error has an outcome already.
     #[must_use]
-    pub fn undecided(mut self, may_be_retry: bool) -> Self {
-        if may_be_retry {
+    pub fn undecided(mut self, attempt: Attempt) -> Self {
+        if attempt == Attempt::MaybeRetry {
             // Put the advice into the message too, because people read only that, and the legacy form has nothing else.
             // If the outcome was unknown before, the message has such advice already.
             let is_temporary = self.kind.retry_after_secs().is_some() || self.kind == ErrorKind::NoSpace;

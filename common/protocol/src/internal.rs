@@ -24,12 +24,11 @@ use bazaar_shop::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    ReplicaId,
+    LogPosition, ReplicaId,
     api::{Role, ServiceAddress},
     error::{ApiError, CommitStatus, ErrorKind},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX},
     query::{Query, QueryResult},
-    status::raft_view::LogPosition,
 };
 
 /// A kind of link. The implementing type is what the dialer says about itself in the handshake.

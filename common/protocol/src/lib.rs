@@ -47,6 +47,7 @@ pub mod delay_budget;
 pub mod error;
 pub mod internal;
 pub mod limits;
+mod log_position;
 pub mod monotonic_time;
 pub mod query;
 mod replica_id;
@@ -56,7 +57,8 @@ pub mod text;
 pub use crate::{
     api::cluster_number::ClusterNumber,
     config::address::Address,
-    error::{ApiError, CommitStatus, ErrorKind},
+    error::{ApiError, Attempt, CommitStatus, ErrorKind},
+    log_position::LogPosition,
     monotonic_time::MonotonicTime,
     replica_id::ReplicaId,
 };

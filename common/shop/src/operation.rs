@@ -87,9 +87,10 @@ impl Operation {
     /// If a number of lines or a duration is out of range, or a hold contains a sell.
     pub fn validate(&self) -> Result<(), InvalidValue> {
         match self {
-            Self::Basket(basket) => {
-                validate_lines(&basket.lines, basket.hold_seconds.is_some()).and(validate_seconds(basket.hold_seconds))
-            }
+            Self::Basket(basket) => match basket.hold_seconds {
+                Some(_) => validate_held(&basket.lines).and(validate_seconds(basket.hold_seconds)),
+                None => validate_count(basket.lines.len()),
+            },
             Self::OnBasket(request) => request.action.validate(),
             Self::Trade(_) | Self::Listing(_) | Self::Return(_) => Ok(()),
         }
@@ -226,10 +227,10 @@ fn validate_count(count: usize) -> Result<(), InvalidValue> {
     Err(InvalidValue(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")))
 }
 
-/// Checks the number of lines, and that a hold contains only buys.
-fn validate_lines(lines: &[Line], is_held: bool) -> Result<(), InvalidValue> {
+/// Checks the number of a hold's lines, and that they are all buys.
+fn validate_held(lines: &[Line]) -> Result<(), InvalidValue> {
     validate_count(lines.len())?;
-    match lines.iter().position(|line| is_held && line.side == Side::Sell) {
+    match lines.iter().position(|line| line.side == Side::Sell) {
         Some(index) => Err(InvalidValue(format!("lines[{index}]: only buys can be held; sell in another basket"))),
         None => Ok(()),
     }
@@ -323,8 +324,7 @@ impl BasketAction {
                 Err(InvalidValue("send lines, hold_seconds or both".into()))
             }
             Self::Change { lines, hold_seconds } => {
-                // Only holds can be changed, so `true` checks the lines as those of a hold.
-                lines.iter().try_for_each(|lines| validate_lines(lines, true)).and(validate_seconds(*hold_seconds))
+                lines.iter().try_for_each(|lines| validate_held(lines)).and(validate_seconds(*hold_seconds))
             }
             Self::Return { lines: Some(lines), .. } => {
                 validate_count(lines.len())?;

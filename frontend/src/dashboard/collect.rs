@@ -22,8 +22,8 @@ use tokio::time::timeout;
 
 use super::{
     control::{Control, ProcessState},
-    history::{self, ObservedOutage, Orders},
-    model::{ReplicaState, View, newest_leader, votes},
+    history::{self, Orders},
+    model::{ObservedOutage, ReplicaState, View, newest_leader, votes},
     traffic::{Counters, Meter},
 };
 use crate::{

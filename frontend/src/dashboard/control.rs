@@ -208,8 +208,8 @@ impl Control {
                 .ok()?;
             let mut system = System::new().ok()?;
             let details = ProcessRefreshKind::nothing().without_tasks();
-            // `true` makes the library forget the process if it no longer exists.
-            system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, details);
+            let forgets_exited = true;
+            system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), forgets_exited, details);
             Some(system.process(pid)?.status())
         };
         match status() {

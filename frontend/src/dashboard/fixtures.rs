@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use bazaar_protocol::{
-    ReplicaId,
+    LogPosition, ReplicaId,
     api::{DigestView, Health, Role},
     status::{
         events::{EventDetails, RaftEvent},
         health::{Absence, ClusterHealth, ClusterState},
-        raft_view::{DiskView, LogPosition, LogView, MembershipView, RaftView, VoteView},
+        raft_view::{DiskView, LogView, MembershipView, RaftView, VoteView},
     },
 };
 
 use super::{
-    history::ObservedOutage,
-    model::{ReplicaState, View},
+    model::{ObservedOutage, ReplicaState, View},
     traffic::Traffic,
 };
 

@@ -8,7 +8,7 @@ use bazaar_protocol::{
     },
 };
 
-use super::model::ReplicaState;
+use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 
 /// Number of failovers shown.
 pub(crate) const FAILOVERS_MAX: usize = 5;
@@ -17,36 +17,6 @@ pub(crate) const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
 /// other replicas keeps answering until the frontend hears of the new one. This also allows for different clocks.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
-
-/// An outage as this frontend observed it. The fields correspond to those of the gateway's `Outage`.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct ObservedOutage {
-    pub(crate) lost: ReplicaId,
-    pub(crate) successor: Option<ReplicaId>,
-    pub(crate) last_contact: UnixMs,
-    pub(crate) noticed: UnixMs,
-    pub(crate) found: Option<UnixMs>,
-    /// Whether any trade had to wait for the new leader.
-    pub(crate) has_waited: bool,
-    /// Start and end of the time in which trades waited and none was answered.
-    pub(crate) gap: Option<(UnixMs, UnixMs)>,
-    pub(crate) resent: u64,
-    pub(crate) replayed: u64,
-    pub(crate) expired: u64,
-    /// The newest order that was answered before the outage.
-    pub(crate) newest_order: u64,
-}
-
-/// A failover, and what it meant for the trades of this frontend.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ObservedFailover {
-    /// The account of the replicas, with the steps of this frontend added.
-    pub(crate) failover: Failover,
-    /// `None` if this frontend was not running or did not use the old leader.
-    pub(crate) outage: Option<ObservedOutage>,
-    /// The number of orders that were answered before the failover and are missing now. `None` if it is not certain.
-    pub(crate) lost: Option<u64>,
-}
 
 /// What the replicas currently report about their orders. It shows whether a failover has lost any.
 #[derive(Debug, Clone, Copy)]

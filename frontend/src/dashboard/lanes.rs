@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bazaar_protocol::{
-    ReplicaId,
-    status::raft_view::{EntryState, LogPosition, LogView},
+    LogPosition, ReplicaId,
+    status::raft_view::{EntryState, LogView},
 };
 
 use super::{history::history, model::ReplicaState};

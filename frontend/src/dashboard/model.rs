@@ -7,12 +7,13 @@ use bazaar_protocol::{
     api::{Health, Role},
     status::{
         events::RaftEvent,
+        failover::{Failover, UnixMs},
         health::{Absence, ClusterHealth, ReplicaReport},
         raft_view::RaftView,
     },
 };
 
-use super::{history::ObservedFailover, traffic::Traffic};
+use super::traffic::Traffic;
 
 /// Everything that the dashboard knows about the cluster at one update.
 #[derive(Debug, Clone)]
@@ -138,4 +139,34 @@ impl ReplicaState {
 /// Whether a replica has a vote.
 pub(crate) fn votes(health: &Health) -> bool {
     !matches!(health.role, Role::Learner | Role::Joining)
+}
+
+/// An outage as this frontend observed it. The fields correspond to those of the gateway's `Outage`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct ObservedOutage {
+    pub(crate) lost: ReplicaId,
+    pub(crate) successor: Option<ReplicaId>,
+    pub(crate) last_contact: UnixMs,
+    pub(crate) noticed: UnixMs,
+    pub(crate) found: Option<UnixMs>,
+    /// Whether any trade had to wait for the new leader.
+    pub(crate) has_waited: bool,
+    /// Start and end of the time in which trades waited and none was answered.
+    pub(crate) gap: Option<(UnixMs, UnixMs)>,
+    pub(crate) resent: u64,
+    pub(crate) replayed: u64,
+    pub(crate) expired: u64,
+    /// The newest order that was answered before the outage.
+    pub(crate) newest_order: u64,
+}
+
+/// A failover, and what it meant for the trades of this frontend.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ObservedFailover {
+    /// The account of the replicas, with the steps of this frontend added.
+    pub(crate) failover: Failover,
+    /// `None` if this frontend was not running or did not use the old leader.
+    pub(crate) outage: Option<ObservedOutage>,
+    /// The number of orders that were answered before the failover and are missing now. `None` if it is not certain.
+    pub(crate) lost: Option<u64>,
 }

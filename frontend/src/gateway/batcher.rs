@@ -6,17 +6,14 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
+    ApiError, Attempt, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
     limits::{BATCH_TRADES_MAX, READS_ORDERS_MAX},
     query::{Query, QueryResult},
 };
 use bazaar_server::CallError;
 use bazaar_shop::{Operation, order::Decision};
 
-use super::{
-    outages::TradeCounts,
-    state::{GatewayEffect, Route},
-};
+use super::outages::TradeCounts;
 
 /// How many calls of one batcher may be in flight at the same time.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
@@ -182,7 +179,9 @@ impl<I: Item> Batcher<I> {
                     Ok(responses) => CallError::Broken(format!("{} responses for {items} items", responses.len())),
                     Err(error) => error,
                 };
-                self.requeue(call, may_have_been_applied(&error));
+                let outcome =
+                    if may_have_been_applied(&error) { CommitStatus::Unknown } else { CommitStatus::NotApplied };
+                self.requeue(call, outcome);
                 self.resume_at = now.plus(RETRY_PAUSE);
             }
         }
@@ -246,18 +245,19 @@ impl<I: Item> Batcher<I> {
             own.iter().for_each(|response| I::count(&mut self.counts, response, request.maybe_applied));
             // The first `call.expired` requests have already received an error at their deadline.
             if position >= call.expired {
-                let result = I::refusal(&own).map_or(Ok(own), |error| Err(error.undecided(request.maybe_applied)));
+                let result = I::refusal(&own)
+                    .map_or(Ok(own), |error| Err(error.undecided(Attempt::retry_if(request.maybe_applied))));
                 effects.push(I::effect(Output::Respond { id: request.id, result }));
             }
         }
     }
 
     /// Returns the requests of a failed call to the queue. They keep their keys, which makes another call safe.
-    fn requeue(&mut self, call: Call<I>, maybe_applied: bool) {
+    fn requeue(&mut self, call: Call<I>, outcome: CommitStatus) {
         for mut request in call.requests.into_iter().skip(call.expired) {
             // Once set, this flag stays set, because a later rejection says nothing about an earlier call whose
             // response was lost.
-            request.maybe_applied |= maybe_applied;
+            request.maybe_applied |= outcome == CommitStatus::Unknown;
             self.counts.resent += request.items.len() as u64;
             self.waiting.push_back(request);
         }
@@ -271,17 +271,17 @@ impl<I: Item> Batcher<I> {
         self.resume_at = MonotonicTime::ZERO;
         let others: Vec<_> = self.calls.extract_if(.., |_, call| call.route != route).collect();
         for (_, call) in others {
-            // `true` records that the old leader may have executed this call.
-            self.requeue(call, true);
+            // The old leader may have executed this call.
+            self.requeue(call, CommitStatus::Unknown);
         }
     }
 
     /// Fails the requests that have reached their deadline, whether they are waiting or in a call. A write that may
     /// have been executed gets `outcome_unknown`. Any other request gets the error that `unavailable` returns.
     pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<GatewayEffect>) {
-        let mut fail = |request: &PendingRequest<I>, maybe_applied: bool| {
+        let mut fail = |request: &PendingRequest<I>| {
             self.counts.expired += request.items.len() as u64;
-            let error = match (I::IS_WRITE, maybe_applied) {
+            let error = match (I::IS_WRITE, request.maybe_applied) {
                 (false, _) => unavailable(),
                 // The entry may be committed, now or later. A client that took this for a failure would buy twice.
                 (true, true) => outcome_unknown(&unavailable()),
@@ -290,14 +290,15 @@ impl<I: Item> Batcher<I> {
             effects.push(I::effect(Output::Respond { id: request.id, result: Err(error) }));
         };
         while let Some(request) = self.waiting.pop_front_if(|request| request.deadline <= now) {
-            fail(&request, request.maybe_applied);
+            fail(&request);
         }
         for call in self.calls.values_mut() {
             // The request stays in its call, whose responses are assigned by position.
-            while let Some(request) = call.requests.get(call.expired).filter(|request| request.deadline <= now) {
+            while let Some(request) = call.requests.get_mut(call.expired).filter(|request| request.deadline <= now) {
                 call.expired += 1;
-                // `true` says that the request may have been executed, because its call is still in flight.
-                fail(request, true);
+                // Its call is still in flight.
+                request.maybe_applied = true;
+                fail(request);
             }
         }
     }
@@ -322,6 +323,20 @@ impl Batcher<Operation> {
         // A request's deadline is its arrival plus the timeout, so subtract the timeout from the earliest deadline.
         Some(MonotonicTime::from_origin(self.next_deadline()?.since_origin().saturating_sub(self.timeout)))
     }
+}
+
+/// Output of the state machine: what the task has to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GatewayEffect {
+    Operations(Output<Operation>),
+    Queries(Output<Query>),
+}
+
+/// A replica that has confirmed that it leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Route {
+    pub replica: ReplicaId,
+    pub term: u64,
 }
 
 /// Whether a failed call may nevertheless have been executed. This is false only if the call did not reach the leader,

@@ -7,19 +7,12 @@ use bazaar_protocol::{ApiError, ErrorKind, MonotonicTime, ReplicaId, query::Quer
 use bazaar_shop::Operation;
 
 use super::{
-    batcher::{Batcher, CallId, Input, Output},
+    batcher::{Batcher, CallId, GatewayEffect, Input, Route},
     outages::TradeCounts,
 };
 
 /// How long an order read is retried.
 pub const READ_DEADLINE: Duration = Duration::from_secs(10);
-
-/// A replica that has confirmed that it leads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Route {
-    pub replica: ReplicaId,
-    pub term: u64,
-}
 
 /// Input of the state machine.
 #[derive(Debug, Clone)]
@@ -30,13 +23,6 @@ pub enum GatewayEvent {
     Leader(Result<Route, ApiError>),
     /// The time of `next_wake` has come.
     Tick,
-}
-
-/// Output of the state machine: what the task has to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum GatewayEffect {
-    Operations(Output<Operation>),
-    Queries(Output<Query>),
 }
 
 /// The gateway's state machine: the current leader, and the queues of operations and queries.

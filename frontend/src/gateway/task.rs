@@ -27,9 +27,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     SharedOutages,
-    batcher::{Input, Item, Output, WorkId},
+    batcher::{GatewayEffect, Input, Item, Output, Route, WorkId},
     outages::{Outages, Signal},
-    state::{GatewayEffect, GatewayEvent, GatewayState, Route},
+    state::{GatewayEvent, GatewayState},
 };
 use crate::metrics;
 

@@ -16,7 +16,7 @@ use bazaar_protocol::{
 };
 use bazaar_server::{
     ApiFailure, Query,
-    http::{extract::json_line, fair::Share},
+    http::{fair::Share, json_line},
     openapi::{KeyHeader, SUBMIT_ERRORS},
     security::auth::{Sender, tokens::Permission},
 };

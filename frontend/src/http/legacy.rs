@@ -89,7 +89,7 @@ pub(crate) struct LookupQuery {
     consistency: ConsistencyQuery,
 }
 
-/// Handles `GET /lookup?stock=X`, the legacy path of a lookup. The response has the current form.
+/// Handles `GET /lookup?stock=X`, the legacy path of a lookup. It responds like `GET /stocks/{name}`.
 pub(crate) async fn lookup(
     State(app): State<Arc<App>>,
     Query(query): Query<LookupQuery>,
@@ -261,7 +261,7 @@ pub(crate) struct OrderQuery {
     order_number: String,
 }
 
-/// Handles `GET /order?order_number=7`, the legacy path of an order read. The response has the current form.
+/// Handles `GET /order?order_number=7`, the legacy path of an order read. It responds like `GET /orders/{number}`.
 pub(crate) async fn order(
     State(app): State<Arc<App>>,
     sender: Sender,

@@ -28,7 +28,7 @@
 //! ```text
 //! policy::permission   the token needs the scope 'trade'
 //! writes::handle       reads the idempotency key, or generates one
-//! forms::trade         parses the body, in the current form or else in the legacy one
+//! forms::trade         parses the body, and tries the legacy form if that fails
 //! trades::execute      makes an operation of it, for the account of the token
 //! writes::decide       sends the operation through the gateway, and gets the leader's decision
 //! trades::execute      turns the decision into an order or a rejection
@@ -72,8 +72,8 @@ use bazaar_protocol::{ErrorKind, internal::headers};
 use bazaar_server::{
     ApiFailure, Auth, HttpService, Routes, Tls,
     http::{
-        extract::json_line,
         fair::Share,
+        json_line,
         probes::{liveness, liveness_and_metrics},
     },
     openapi,

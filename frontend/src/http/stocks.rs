@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, Attempt, ErrorKind,
     api::listings::{LISTING_ERRORS, Leader},
     api::{
         Data, LookupQuery, StockView,
@@ -202,8 +202,9 @@ pub(super) async fn change(
     headers: HeaderMap,
     body: listings::Body,
 ) -> Result<Response, ApiFailure> {
-    // The request may be a retry, so `undecided(true)` reports the outcome as unknown.
-    sender.require_manager("changing a stock through a frontend").map_err(|error| error.undecided(true))?;
+    sender
+        .require_manager("changing a stock through a frontend")
+        .map_err(|error| error.undecided(Attempt::MaybeRetry))?;
     listings::change(&*app, &sender, headers, body).await
 }
 

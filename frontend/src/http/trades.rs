@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, Attempt, ErrorKind,
     api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody, trade_result},
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
     query::OutcomeByKey,
@@ -88,7 +88,7 @@ async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderVie
     Err(head.undecided(unreadable(&format!("order {number}"), error)))
 }
 
-/// Builds the response to a trade in the current form: the order, or the error.
+/// Builds the response to a trade that is not in a legacy form: the order, or the error.
 pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
     match order {
         Ok(order) => json(StatusCode::OK, &Data { data: order }),
@@ -117,7 +117,7 @@ pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
 pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.batch);
     // Each trade of a batch has the client's own key and may be a retry, so a failure has an unknown outcome.
-    trade_batch(&app, request).await.map_err(|failure| failure.undecided(true)).into_response()
+    trade_batch(&app, request).await.map_err(|failure| failure.undecided(Attempt::MaybeRetry)).into_response()
 }
 
 /// Reads and checks a batch of trades, sends it to the leader, and responds with one result for each trade.
@@ -180,12 +180,11 @@ pub(super) async fn return_order(
             Return { key: head.scoped_key(), number, quantity, restock: restock.unwrap_or(true), actor: head.actor() };
         versions::check_return(&app.gateway, &request, named).await?;
         let decision = writes::decide(&app, Operation::Return(request)).await?;
-        let (is_replay, receipt) = trade_result(&decision);
-        let order = match receipt {
+        let order = match trade_result(&decision) {
             Ok(receipt) => read_order(&app, &head, receipt.transaction_number).await,
             Err(error) => Err(error),
         };
-        Ok(head.add_result_headers(&app, trade_response(order), is_replay))
+        Ok(head.add_result_headers(&app, trade_response(order), decision.is_replay()))
     })
     .await
 }

@@ -26,7 +26,7 @@ const KEY_READS_MAX: usize = 64;
 /// Converts the leader's decision about a trade to its receipt or its error. If the trade was rejected because its
 /// `required_version` came from another cluster, the error explains that.
 pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Result<TradeReceipt, ApiError> {
-    let (_, mut result) = trade_result(decision);
+    let mut result = trade_result(decision);
     if let Err(error) = &mut result
         && error.kind == ErrorKind::StockChanged
         && required_version == Some(NO_VERSION)

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, ClusterNumber, CommitStatus, ErrorKind, internal::headers};
+use bazaar_protocol::{ApiError, Attempt, ClusterNumber, CommitStatus, ErrorKind, internal::headers};
 use bazaar_server::{
     ApiFailure, Payload,
     http::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
@@ -85,9 +85,9 @@ impl WriteHead {
     /// Reads the idempotency key, the sender and the header `If-Match` of a write. Generates a key if the request has
     /// none. If a header is invalid, the error is the complete response for the client.
     fn of(request: &Request) -> Result<Self, Box<Response>> {
-        // An earlier attempt may have had a valid key, so `undecided(true)` reports the outcome as unknown.
-        let given =
-            idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
+        // An earlier attempt may have had a valid key.
+        let given = idempotency_key(request.headers())
+            .map_err(|failure| Box::new(failure.undecided(Attempt::MaybeRetry).into_response()))?;
         let head = given.map_or_else(Self::fresh, Self::given);
         let reject = |failure| Box::new(head.add_key_header(head.reject(failure)));
         let required_version = required_version(request.headers()).map_err(reject)?;
@@ -118,7 +118,7 @@ impl WriteHead {
     /// unknown, because an earlier attempt may have succeeded. If the key was generated and the outcome is unknown, the
     /// message names the key, so that the client can retry.
     pub(super) fn undecided(&self, error: ApiError) -> ApiError {
-        let mut error = error.undecided(!self.is_generated);
+        let mut error = error.undecided(Attempt::retry_if(!self.is_generated));
         if self.is_generated && error.outcome == Some(CommitStatus::Unknown) {
             // A client that sends no key is unlikely to look for one in the headers.
             error.message += &format!(" (Idempotency-Key: {})", self.key);

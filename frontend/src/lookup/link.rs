@@ -208,9 +208,9 @@ fn send_fetches(link: &CatalogLink, queued: &[QueuedFetch]) -> Option<Span> {
 mod tests {
     use axum::{Router, extract::Request, routing::get};
     use bazaar_protocol::{
+        LogPosition,
         config::{ClusterConfig, ReadConsistency},
         internal::{Fetch, PREFETCHES_MAX, Protocol},
-        status::raft_view::LogPosition,
     };
     use bazaar_server::{
         Caller, Clock, HttpLimits,

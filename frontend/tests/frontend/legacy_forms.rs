@@ -70,7 +70,7 @@ async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_s
         }
     }
     let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"Buy","quantity":1}"#).await;
-    // The current form has one spelling.
+    // Outside the legacy forms, there is one spelling.
     current.assert_invalid("expected `buy` or `sell`, got Buy");
 }
 

@@ -92,7 +92,7 @@ impl Gate {
         self.changed.receiver_count()
     }
 
-    /// Grants the catalog a lease until `backed_until`. A quorum must have confirmed this leader for that time, in
+    /// Grants the catalog a lease until `backed_until`. A quorum must have acknowledged this leader for that time, in
     /// `term` (lease rule R1). Returns `None` if this replica no longer leads in `term`, or the time has passed.
     ///
     /// The lease's floor is the log index that the catalog must reach before it uses the lease. It is the higher of the
@@ -101,8 +101,7 @@ impl Gate {
     pub fn grant(&self, term: u64, backed_until: MonotonicTime, committed: u64) -> Option<LeaseGrant> {
         let mut release = self.lock();
         if release.term() != Some(term) {
-            // The quorum confirmed this replica for `term` only, so that confirmation cannot back a lease in another
-            // term.
+            // The quorum has acknowledged this replica for `term` only, which cannot back a lease in another term.
             return None;
         }
         let floor = committed.max(self.state.applied_index());

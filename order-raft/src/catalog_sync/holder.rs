@@ -37,9 +37,10 @@ struct Known {
     link: Option<LinkSender<ReplicaToCatalog>>,
     /// The incarnation of the catalog that opened `link`.
     incarnation: u64,
-    /// The incarnation of the catalog that got the newest lease, and the time by which all granted leases will have
-    /// ended.
-    leased: (u64, MonotonicTime),
+    /// The incarnation of the catalog that got the newest lease.
+    leased_to: u64,
+    /// The time by which all granted leases will have ended.
+    leases_end: MonotonicTime,
     /// A second catalog whose link was rejected: its incarnation, and until when it is assumed to be running.
     rival: Option<(u64, MonotonicTime)>,
     /// Until this time, the status reports that the catalog loses contact. A gap in its lease requests extends the
@@ -67,7 +68,8 @@ impl CatalogHolder {
         let known = Known {
             link: None,
             incarnation: 0,
-            leased: Default::default(),
+            leased_to: 0,
+            leases_end: MonotonicTime::ZERO,
             rival: None,
             interrupted_until: MonotonicTime::ZERO,
             commit_time: None,
@@ -84,7 +86,7 @@ impl CatalogHolder {
         let mut known = self.known.lock();
         let may_be_leased = known.budget.silent_for(self.clock.now()) < self.leases.granted(self.leases.ttl());
         if known.link.is_some() && known.incarnation != incarnation && may_be_leased {
-            // Reject a second catalog, because it would confirm changes that the first one does not show. A catalog
+            // Reject a second catalog, because it would expose changes that the first one does not show. A catalog
             // that has only restarted loses nothing by this wait: after a start, it must stay silent for the length of
             // a lease anyway (lease rule R6).
             known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
@@ -112,7 +114,7 @@ impl CatalogHolder {
     }
 
     /// Whether a second catalog has recently tried to connect. An earlier leader may have served that one, so the
-    /// connected catalog cannot confirm a change for all caches. Then neither gets a lease, and entries are released
+    /// connected catalog cannot vouch for all caches. Then neither gets a lease, and entries are released
     /// only by the end of the existing leases (lease rule R3).
     pub(super) fn has_rival(&self) -> bool {
         self.known.lock().rival.is_some_and(|(_, until)| self.clock.now() < until)
@@ -160,8 +162,9 @@ impl CatalogHolder {
     pub(super) fn granted(&self, duration: Duration) {
         let mut known = self.known.lock();
         let end = self.clock.now().plus(self.leases.granted(duration));
-        // `leased.1` is when the earlier leases end. One of those may outlast the new lease, so keep the later time.
-        known.leased = (known.incarnation, known.leased.1.max(end));
+        // An earlier lease may outlast the new one.
+        known.leases_end = known.leases_end.max(end);
+        known.leased_to = known.incarnation;
     }
 
     /// Records that the catalog has just acknowledged a change. `due` is the earliest time at which it could have done
@@ -169,12 +172,11 @@ impl CatalogHolder {
     pub(super) fn acknowledged(&self, due: MonotonicTime) {
         let mut known = self.known.lock();
         let now = self.clock.now();
-        let (incarnation, lease_end) = known.leased;
-        let holder = known.holder(incarnation);
+        let holder = known.holder(known.leased_to);
         let was_suspended = known.budget.is_suspended();
-        // The second duration is the part of the delay during which the catalog held a lease, so that trades had to
-        // wait.
-        known.budget.charge(holder, now.since(due), now.min(lease_end).since(due), now);
+        // Trades had to wait only while the catalog held a lease.
+        let delay_under_lease = now.min(known.leases_end).since(due);
+        known.budget.charge(holder, now.since(due), delay_under_lease, now);
         if known.budget.is_suspended() && !was_suspended {
             tracing::warn!(
                 round_trip = ?holder.round_trip,

@@ -26,7 +26,7 @@ pub struct Release {
     /// The term in which this replica leads; `None` if it does not lead.
     term: Option<u64>,
     /// Until this time, the catalog may still hold a lease from an earlier leader. Before then, a new leader releases
-    /// only the entries that the catalog has confirmed (lease rule R4).
+    /// only the entries that are exposed or covered (lease rule R4).
     predecessors_until: MonotonicTime,
     /// Leases that may be valid, oldest first.
     grants: Vec<Grant>,
@@ -48,7 +48,7 @@ impl Release {
     pub fn lead(&mut self, term: u64, now: MonotonicTime) {
         self.term = Some(term);
         // The quorum that elected this replica overlaps every quorum of an earlier leader, and rejects that leader from
-        // now on (Raft, sections 5.1 and 5.2). A lease ends at most one TTL after a quorum has confirmed its granter
+        // now on (Raft, sections 5.1 and 5.2). A lease ends at most one TTL after a quorum has acknowledged its granter
         // (R1), so the old leases end within one TTL. The wait also covers this replica's own grants from earlier
         // terms.
         let wait = self.config.granted(self.config.ttl());
@@ -71,7 +71,7 @@ impl Release {
         now < self.predecessors_until
     }
 
-    /// Records that this replica no longer leads. From now on, only the catalog's confirmation releases an entry.
+    /// Records that this replica no longer leads. From now on, only exposed or covered entries are released.
     pub fn follow(&mut self) {
         self.term = None;
         self.grants.clear();
@@ -129,23 +129,23 @@ impl Release {
         self.exposed
     }
 
-    /// The highest log index whose responses may be sent. An entry is released when the catalog has confirmed it, or
+    /// The highest log index whose responses may be sent. An entry is released when it is exposed or covered, or
     /// when no lease is left under which the catalog could show an older state (R3, R4).
     ///
     /// The result is at most `applied`, the last index that this replica has applied. Later leases have at least that
     /// floor, so they cannot take a release back.
     pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
-        // The catalog exposes or confirms only what no cache has older values of. That holds no matter who leads.
-        let confirmed = self.exposed.max(self.covered).min(applied);
+        // No cache has older values than these entries. That holds no matter who leads.
+        let invalidated = self.exposed.max(self.covered).min(applied);
         if self.term.is_none() || self.waits_for_predecessors(now) {
             // The catalog may hold a lease from another leader, and this replica does not know which state that lease
-            // allows it to show. So only entries that the catalog has confirmed are released (lease rule R4).
-            return confirmed;
+            // allows it to show. So time releases nothing (lease rule R4).
+            return invalidated;
         }
         match self.grants.iter().filter(|grant| grant.end > now).map(|grant| grant.floor).min() {
             // The catalog cannot use a lease before it has exposed the lease's floor (lease rule R2), so the entries up
-            // to the lowest floor are released. Newer entries need the catalog's confirmation.
-            Some(floor) => confirmed.max(floor.min(applied)),
+            // to the lowest floor are released. Newer entries must be exposed or covered.
+            Some(floor) => invalidated.max(floor.min(applied)),
             // Without a lease, neither the catalog nor a cache serves lookups. So trades go on while the catalog is down.
             None => applied,
         }

@@ -2,7 +2,7 @@
 //!
 //! Lookups are answered from copies of the stocks, in the catalog and in the frontends. Once a client has been told
 //! that its trade succeeded, no copy may show the quantity from before. The leader could wait for the catalog to
-//! confirm each change, but then all trading would stop while the catalog is down.
+//! report each change as done, but then all trading would stop while the catalog is down.
 //!
 //! *Leases* solve this. The catalog may answer lookups only while it holds a lease from the leader, which lasts at most
 //! one *TTL* (`leases.ttl_ms`) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
@@ -35,7 +35,7 @@
 //! - R1: a lease ends at most one TTL after the leader sent a message that a quorum has acknowledged.
 //! - R2: every lease has a floor, which is not below any released index.
 //! - R3: an entry is released by its exposure, or by the end of all leases with a lower floor.
-//! - R4: a new leader releases only confirmed entries until the leases of earlier leaders have ended.
+//! - R4: a new leader releases nothing by time until the leases of earlier leaders have ended.
 //! - R5: every response waits for the release of the entries that it shows. That includes reads.
 //! - R10: a catalog that delays trades gets no lease.
 //! - R11: the leader believes the catalog only if the checksum of its stocks matches the leader's own.

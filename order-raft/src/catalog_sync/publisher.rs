@@ -22,7 +22,7 @@ pub enum PublisherEvent {
     /// in the reply; `None` if it has not applied that index yet, or no longer remembers it.
     Replied { reply: PublishReply, expected: Option<StocksChecksum> },
     /// This leader has applied all entries of earlier terms, and a quorum has acknowledged what it sent at this time.
-    Confirmed(MonotonicTime),
+    QuorumAcked(MonotonicTime),
     /// The changes that [`PublisherEffect::SendAfter`] asked for are no longer in memory.
     Missing,
     /// The catalog has opened a new link (true), or its link has closed (false). Either ends the call in flight.
@@ -78,7 +78,7 @@ pub struct Publisher {
     copy: CatalogCopy,
     connected: bool,
     in_flight: Option<Call>,
-    /// Whether the catalog has confirmed, over its current link, all that was applied when a call was sent. Until then
+    /// Whether the catalog has exposed, over its current link, all that was applied when a call was sent. Until then
     /// it gets no lease.
     caught_up: bool,
 }
@@ -110,8 +110,8 @@ impl Publisher {
             }
             PublisherEvent::Applied(index) => self.applied = self.applied.max(index),
             PublisherEvent::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
-            PublisherEvent::Confirmed(at) => {
-                // A quorum has confirmed this leader after the catalog's reply, so no later leader existed then. If the
+            PublisherEvent::QuorumAcked(at) => {
+                // A quorum has acknowledged this leader after the catalog's reply, so no later leader existed then. If the
                 // catalog's index is still not applied here, no leader of this log can have published it. So the
                 // catalog's copy comes from another log, and must be discarded.
                 if matches!(self.copy, CatalogCopy::Ahead { index, since } if since < at && index > self.applied) {
@@ -258,13 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_ahead_counts_for_nothing_and_is_discarded_once_a_quorum_has_confirmed_the_leader() {
+    fn a_copy_that_is_ahead_counts_for_nothing_and_is_discarded_once_a_quorum_has_acknowledged_the_leader() {
         let at = MonotonicTime::from_millis;
         let mut publisher = leading(3);
         assert_eq!(publisher.step(PublisherEvent::Replied { reply: at_index(9), expected: None }, at(10)), []);
         assert_eq!(publisher.acknowledged_until(at(11)), None);
-        assert_eq!(publisher.step(PublisherEvent::Confirmed(at(9)), at(11)), [], "a successor may have published it");
-        assert_eq!(publisher.step(PublisherEvent::Confirmed(at(11)), at(12)), [PublisherEffect::DiscardCopy]);
+        assert_eq!(publisher.step(PublisherEvent::QuorumAcked(at(9)), at(11)), [], "a successor may have published it");
+        assert_eq!(publisher.step(PublisherEvent::QuorumAcked(at(11)), at(12)), [PublisherEffect::DiscardCopy]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Serves the catalog's connection: runs the [`Publisher`] and the [`Announcer`], renews the lease, and tells the gate
-//! what the catalog has confirmed.
+//! which entries no cache can contradict any more.
 
 use std::{
     pin::pin,
@@ -47,11 +47,11 @@ pub struct PublishTask {
     pub gate: Arc<Gate>,
     pub holder: Arc<CatalogHolder>,
     /// Grants a lease that ends at most one TTL after the given time. Returns `None` unless this replica leads and a
-    /// quorum has recently confirmed that (lease rule R1).
+    /// quorum has recently acknowledged its messages (lease rule R1).
     pub grant: Box<dyn Fn(MonotonicTime) -> Option<LeaseGrant> + Send + Sync>,
     /// Returns when this leader sent the newest message that a quorum has acknowledged; `None` if this replica does not
     /// accept trades.
-    pub confirmed_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
+    pub quorum_acked_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
     pub clock: Clock,
 }
 
@@ -144,15 +144,15 @@ impl PublishTask {
 }
 
 impl Publishing {
-    /// Does the periodic work: updates the delay budget, and tells the publisher when a quorum last confirmed this
+    /// Does the periodic work: updates the delay budget, and tells the publisher when a quorum last acknowledged this
     /// leader.
     fn tick(&mut self) {
         self.task.holder.tick();
         if self.leads.is_some()
-            && let Some(at) = (self.task.confirmed_at)()
+            && let Some(at) = (self.task.quorum_acked_at)()
         {
             self.step(PublisherEvent::Applied(self.task.state.applied_index()));
-            self.step(PublisherEvent::Confirmed(self.task.clock.at(at)));
+            self.step(PublisherEvent::QuorumAcked(self.task.clock.at(at)));
         }
         // Entries wait to be published, but the catalog is not connected. Each such tick counts as a failure.
         if self.link.is_none() && self.waiting_since.is_some() {
@@ -248,7 +248,7 @@ impl Publishing {
                 }
             }
         }
-        // If the catalog has not confirmed all applied entries, start measuring how long they wait for it.
+        // If the catalog has not exposed all applied entries, start measuring how long they wait for it.
         if self.leads.is_some() && self.task.gate.catalog_exposed() < self.task.state.applied_index() {
             self.waiting_since.get_or_insert(now);
         }
@@ -260,7 +260,7 @@ impl Publishing {
         // The last applied entry must be of this leader's term. Raft steps down before this task hears of it, and may
         // then apply a successor's entry at an index that this leader has announced.
         let applied = self.task.state.last_applied().map(position).filter(|last| Some(last.term) == self.leads);
-        // A new link or term begins with a catalog that has not caught up, so no confirmation outlasts either.
+        // A new link or term begins with a catalog that has not caught up, so no confirmed announcement outlasts either.
         let is_trusted = self.publisher.is_caught_up() && !self.task.holder.has_rival();
         let Some(applied) = applied.filter(|_| is_trusted) else {
             self.announcer = None;
@@ -403,7 +403,7 @@ mod tests {
                 gate: Arc::clone(&gate),
                 holder: Arc::clone(&holder),
                 grant: Box::new(|_| None),
-                confirmed_at: Box::new(|| None),
+                quorum_acked_at: Box::new(|| None),
                 clock,
             };
             tokio::spawn(task.run(links, CancellationToken::new()));

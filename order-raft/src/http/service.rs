@@ -9,7 +9,7 @@ use axum::{
     routing::get,
 };
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind,
+    ApiError, Attempt, CommitStatus, ErrorKind,
     api::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         cluster_number::is_own, schemas::order_example, trade_result,
@@ -21,8 +21,8 @@ use bazaar_protocol::{
 use bazaar_server::{
     ApiFailure, JsonResponse, Payload, Query, Routes, Tls,
     http::{
+        access::may_have_client_key,
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
-        middleware::may_have_client_key,
         probes::liveness,
     },
     openapi::{self, KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
@@ -173,7 +173,7 @@ async fn submit_trades(State(node): Shared, request: Request) -> Response {
         Ok(response) => response,
         // If the client chose the key, an earlier request with that key may have succeeded. So the error must not claim
         // that the trade did not happen.
-        Err(failure) if may_be_retry => failure.undecided(true).into_response(),
+        Err(failure) if may_be_retry => failure.undecided(Attempt::MaybeRetry).into_response(),
         Err(failure) => failure.into_response(),
     }
 }
@@ -214,7 +214,7 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
         let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
         // `trade_result` returns whether the trade was a repetition, and its result. A batch shows only the result.
         let answers: Vec<BatchResult> =
-            submitted.decisions.iter().map(|decision| trade_result(decision).1.into()).collect();
+            submitted.decisions.iter().map(|decision| trade_result(decision).into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());
     }
     let trade: TradeBody = parse_object(body)?;
@@ -225,15 +225,15 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
     let submitted = submit(node, vec![trade.with_key(key.clone(), version).into()]).await?;
-    let (replayed, answer) = trade_result(submitted.decisions.first().expect("there is one decision for each trade"));
-    let mut response = match answer {
+    let decision = submitted.decisions.first().expect("there is one decision for each trade");
+    let mut response = match trade_result(decision) {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),
     };
     if let Ok(value) = key.as_str().parse() {
         response.headers_mut().insert(headers::IDEMPOTENCY_KEY, value);
     }
-    if replayed {
+    if decision.is_replay() {
         response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, "true".parse().expect("a valid header value"));
     }
     Ok(response)

@@ -45,7 +45,11 @@ const SYNCS_PER_ELECTION_STEP: u32 = 6;
 const SYNCS_PER_RANK: u32 = 2;
 
 /// Orders the voters as candidates: first by the last entry of their logs, then by id. The highest one goes first.
-type Rank = (Option<LogId>, RaftId);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    last_log_id: Option<LogId>,
+    id: RaftId,
+}
 
 /// What a follower does about a lost leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,8 +68,7 @@ enum ElectionAction {
 /// are the ranks of the other voters that have lost the same leader. `voters` counts all voters, including that leader.
 /// A wrong decision costs an election but never an entry, because Raft still checks each vote.
 fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
-    // `own.1` is the id of this replica.
-    assert!(others.iter().all(|(_, id)| *id != own.1), "a replica counts itself twice");
+    assert!(others.iter().all(|other| other.id != own.id), "a replica counts itself twice");
     if others.len() + 1 < voters / 2 + 1 {
         // Even with this replica, only a minority has lost the leader. The leader may be serving the others, and an
         // election would depose it for nothing (Raft dissertation, section 9.6).
@@ -81,6 +84,15 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
     } else {
         ElectionAction::Campaign
     }
+}
+
+/// The ranks of the voters that report the loss of the leader that `vote` has elected. A voter whose status is unknown
+/// is assumed to still hear that leader.
+fn ranks_of_agreeing(losses: impl IntoIterator<Item = (RaftId, Option<LostLeader>)>, vote: Vote) -> Vec<Rank> {
+    let rank = |(id, lost): (RaftId, Option<LostLeader>)| {
+        Some(Rank { last_log_id: lost.filter(|lost| lost.vote == vote)?.last_log_id, id })
+    };
+    losses.into_iter().filter_map(rank).collect()
 }
 
 /// The leader that this replica follows.
@@ -226,15 +238,11 @@ impl Detector {
         if vote != leader.vote {
             return None;
         }
-        // A voter agrees only if it has lost the leader of the same term. A voter whose status is unknown is assumed to
-        // still hear the leader.
-        let agrees = |id: &RaftId| {
-            let lost = self.peers.get(*id).status()?.lost_leader.filter(|lost| lost.vote == vote)?;
-            Some((lost.last_log_id, *id))
-        };
-        let others: Vec<Rank> = leader.others.iter().filter_map(agrees).collect();
+        let losses =
+            leader.others.iter().map(|id| (*id, self.peers.get(*id).status().and_then(|status| status.lost_leader)));
+        let others = ranks_of_agreeing(losses, vote);
         let own = self.peers.own;
-        let campaigns = match next_action((last_log_id, own), &others, leader.voters) {
+        let campaigns = match next_action(Rank { last_log_id, id: own }, &others, leader.voters) {
             ElectionAction::Campaign => true,
             ElectionAction::CampaignSoon => {
                 self.waiting_since = Some(waiting_since);
@@ -258,11 +266,20 @@ impl Detector {
 
 #[cfg(test)]
 mod tests {
-    use super::{ElectionAction, RaftId, Rank, next_action};
+    use super::*;
     use crate::raft::log_store::test_entries::log_id;
 
     fn voter(replica: u64, index: u64) -> Rank {
-        (Some(log_id(4, index)), RaftId::initial(replica))
+        Rank { last_log_id: Some(log_id(4, index)), id: RaftId::initial(replica) }
+    }
+
+    #[test]
+    fn each_voter_that_has_lost_the_same_leader_is_ranked_by_its_own_log() {
+        let vote = |term| Vote::new_committed(term, RaftId::initial(5));
+        let lost = |term, index| Some(LostLeader { vote: vote(term), last_log_id: Some(log_id(4, index)) });
+        let losses = [(1, lost(4, 9)), (2, lost(4, 7)), (3, lost(3, 9)), (4, None)];
+        let losses = losses.map(|(replica, lost)| (RaftId::initial(replica), lost));
+        assert_eq!(ranks_of_agreeing(losses, vote(4)), [voter(1, 9), voter(2, 7)]);
     }
 
     #[test]

@@ -17,8 +17,13 @@ use parking_lot::Mutex;
 /// for this long has stopped.
 const FORGET_AFTER: Duration = Duration::from_secs(3);
 
-/// The cluster that a process has named, and when.
-type Call = (Option<String>, Instant);
+/// A request for a link.
+#[derive(Debug)]
+struct Call {
+    /// The cluster that the process has named.
+    cluster: Option<String>,
+    at: Instant,
+}
 
 /// A kind of process that may remember an earlier cluster at this replica's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,18 +48,17 @@ impl Witnesses {
             Identity::Frontend if hello.cluster.is_some() => Witness::Frontend,
             _ => return,
         };
-        self.0.lock().insert(witness, (hello.cluster, Instant::now()));
+        self.0.lock().insert(witness, Call { cluster: hello.cluster, at: Instant::now() });
     }
 
     /// Whether a process of this kind has asked for a link within the last few seconds.
     pub(crate) fn hears(&self, witness: Witness) -> bool {
-        self.0.lock().get(&witness).is_some_and(|(_, at)| at.elapsed() < FORGET_AFTER)
+        self.0.lock().get(&witness).is_some_and(|call| call.at.elapsed() < FORGET_AFTER)
     }
 
     /// The cluster that a process of this kind has named within the last few seconds, if any.
     pub(crate) fn expected_by(&self, witness: Witness) -> Option<String> {
-        // A recorded call is a pair: the cluster that was named (`.0`), and the time of the call.
-        self.0.lock().get(&witness).filter(|(_, at)| at.elapsed() < FORGET_AFTER)?.0.clone()
+        self.0.lock().get(&witness).filter(|call| call.at.elapsed() < FORGET_AFTER)?.cluster.clone()
     }
 
     /// The cluster that the catalog has recently named, or else the one that a frontend has.

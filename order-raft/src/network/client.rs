@@ -190,20 +190,21 @@ impl PeerClient {
 
 /// While this guard exists, the peer counts as receiving a snapshot, so the leader keeps the log entries that it needs
 /// next.
-struct SendingSnapshot<'a>(&'a Peer);
+struct SendingSnapshot<'a> {
+    peer: &'a Peer,
+}
 
 impl<'a> SendingSnapshot<'a> {
     /// Marks `peer` as receiving a snapshot, until the returned guard is dropped.
     fn to(peer: &'a Peer) -> Self {
         peer.state().snapshots += 1;
-        Self(peer)
+        Self { peer }
     }
 }
 
 impl Drop for SendingSnapshot<'_> {
     fn drop(&mut self) {
-        // `self.0` is the peer, which now has one transfer less in progress.
-        self.0.state().snapshots -= 1;
+        self.peer.state().snapshots -= 1;
     }
 }
 

@@ -39,7 +39,7 @@ use super::{
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     raft_peer::RaftPeer,
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
-    votes::RecentAnswers,
+    votes::{Ballot, RecentAnswers},
 };
 use crate::{
     raft::{
@@ -218,11 +218,11 @@ impl<P: RaftPeer> Server<P> {
     async fn execute(&self, message: ToPeer, link: &LinkSender<PeerStatus>, from: RaftId) {
         match message {
             ToPeer::Append { request, lease, caller } => reply(link, caller, self.append(request, lease, from).await),
-            // The Boolean argument of `vote` is `is_pre_vote`. `Plain` puts a response into our wire format.
-            ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, false).await.map(Plain)),
-            // A pre-vote changes no term, so a replica that was cut off cannot depose a working leader when it returns
-            // (Raft dissertation, section 9.6).
-            ToPeer::PreVote(request, caller) => reply(link, caller, self.vote(request, true).await.map(Plain)),
+            // `Plain` puts a response into our wire format.
+            ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, Ballot::Vote).await.map(Plain)),
+            ToPeer::PreVote(request, caller) => {
+                reply(link, caller, self.vote(request, Ballot::PreVote).await.map(Plain))
+            }
             ToPeer::TransferLeader(request, caller) => {
                 reply(link, caller, self.peer.transfer_leader(request).await.map(Plain))
             }
@@ -236,10 +236,10 @@ impl<P: RaftPeer> Server<P> {
     }
 
     /// Lets Raft answer a candidate's request for a vote, and records the answer as an event unless it repeats a recent
-    /// one. If `is_pre_vote`, the candidate only asks whether it would get the vote, and Raft stores nothing.
-    async fn vote(&self, request: VoteRequest<TypeConfig>, is_pre_vote: bool) -> Result<VoteResponse<TypeConfig>> {
+    /// one.
+    async fn vote(&self, request: VoteRequest<TypeConfig>, ballot: Ballot) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
-        let response = if is_pre_vote {
+        let response = if ballot == Ballot::PreVote {
             self.peer.pre_vote(asked).await?
         } else {
             // `note_voting` holds back this replica's election timer. It is called before and after Raft syncs the vote
@@ -247,7 +247,7 @@ impl<P: RaftPeer> Server<P> {
             self.peers.note_voting();
             self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
         };
-        let event = self.answers.lock().note(&request, &response, is_pre_vote, Instant::now());
+        let event = self.answers.lock().note(&request, &response, ballot, Instant::now());
         if let Some(event) = event {
             (self.on_event)(response.vote.leader_id.term, event);
         }

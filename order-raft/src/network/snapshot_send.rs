@@ -29,12 +29,13 @@ pub(super) const CHUNKS_IN_FLIGHT_MAX: usize = 64;
 
 /// A guard that closes the link when it is dropped, unless the transfer has succeeded. The receiver then deletes the
 /// incomplete snapshot.
-struct Transfer<'a>(Option<&'a LinkSender<ToPeer>>);
+struct Transfer<'a> {
+    unfinished: Option<&'a LinkSender<ToPeer>>,
+}
 
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
-        // The guard still holds the link only if the transfer has failed or was cancelled.
-        if let Some(link) = self.0 {
+        if let Some(link) = self.unfinished {
             link.close();
         }
     }
@@ -51,11 +52,11 @@ pub(super) async fn send(
         let files = dir.files()?;
         // Open all files now. During a slow transfer, newer snapshots can replace this one, and its folder is deleted.
         let opened = files.iter().map(|file| Ok((File::open(dir.path.join(&file.name))?, file.bytes)));
-        let chunks = Chunks(opened.collect::<io::Result<_>>()?);
+        let chunks = Chunks { files: opened.collect::<io::Result<_>>()? };
         Ok((files, chunks))
     })
     .await?;
-    let mut transfer = Transfer(Some(link));
+    let mut transfer = Transfer { unfinished: Some(link) };
     let offer = Box::new(SnapshotOffer { vote, meta, files });
     // Wait for the reply to the offer, so that nothing is sent to a peer that has no room for it.
     call(link, |caller| ToPeer::SnapshotBegin(offer, caller)).await?;
@@ -71,22 +72,24 @@ pub(super) async fn send(
         accepted.await?;
     }
     let Plain(response) = call(link, ToPeer::SnapshotEnd).await?;
-    // The transfer has succeeded. Take the link out of the guard, so that dropping the guard leaves the link open.
-    transfer.0 = None;
+    transfer.unfinished = None;
     Ok(response)
 }
 
-/// The files to send, each with the number of bytes left to read.
-struct Chunks(VecDeque<(File, u64)>);
+/// Reads the files of a snapshot in chunks.
+struct Chunks {
+    /// The files to send, each with the number of bytes left to read.
+    files: VecDeque<(File, u64)>,
+}
 
 impl Chunks {
     /// Reads the next chunk of the snapshot; `None` when all files have been read. A chunk never spans two files.
     async fn next(&mut self) -> Result<Option<Bytes>, PeerError> {
-        // `self.0` is the queue of open files. A file returns to its front after each read, until no bytes are left.
-        while let Some((file, bytes_left)) = self.0.pop_front() {
+        // A file returns to the front of the queue after each read, until no bytes are left.
+        while let Some((file, bytes_left)) = self.files.pop_front() {
             if bytes_left > 0 {
                 let (file, chunk) = run_blocking(move || read_chunk(file, bytes_left)).await?;
-                self.0.push_front((file, bytes_left - chunk.len() as u64));
+                self.files.push_front((file, bytes_left - chunk.len() as u64));
                 return Ok(Some(chunk));
             }
         }

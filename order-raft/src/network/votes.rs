@@ -21,13 +21,22 @@ use crate::raft::{log_store::view::position, types::TypeConfig};
 /// every few seconds.
 const REPETITION_WITHIN: Duration = Duration::from_secs(60);
 
+/// What a candidate asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Ballot {
+    /// Only whether it would get the vote. Raft stores nothing and changes no term, so a replica that was cut off cannot
+    /// depose a working leader when it returns (Raft dissertation, section 9.6).
+    PreVote,
+    Vote,
+}
+
 /// The parts of an answer that decide whether it repeats an earlier one. The numbers in a refusal are left out, because
 /// the log grows all the time.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Answer {
     candidate: ReplicaId,
     term: u64,
-    is_pre_vote: bool,
+    ballot: Ballot,
     refusal: Option<Discriminant<Refusal>>,
 }
 
@@ -35,7 +44,9 @@ struct Answer {
 /// asks for the same pre-vote again and again. If each answer became an event, these would push all other events out of
 /// the event log.
 #[derive(Debug, Default)]
-pub(super) struct RecentAnswers(HashMap<Answer, Instant>);
+pub(super) struct RecentAnswers {
+    given_at: HashMap<Answer, Instant>,
+}
 
 impl RecentAnswers {
     /// Records this replica's `response` to a candidate's `request`, and returns the event that describes it. Returns
@@ -44,18 +55,18 @@ impl RecentAnswers {
         &mut self,
         request: &VoteRequest<TypeConfig>,
         response: &VoteResponse<TypeConfig>,
-        is_pre_vote: bool,
+        ballot: Ballot,
         now: Instant,
     ) -> Option<EventDetails> {
         let candidate = request.vote.leader_id.voted_for.replica;
         let term = request.vote.leader_id.term;
         let refusal = refusal(request, response);
-        // `self.0` maps each answer to when it was last given. Forget the old ones, so that only recent ones match.
-        self.0.retain(|_, given_at| now - *given_at < REPETITION_WITHIN);
-        let answer = Answer { candidate, term, is_pre_vote, refusal: refusal.as_ref().map(discriminant) };
-        if self.0.insert(answer, now).is_some() {
+        self.given_at.retain(|_, given_at| now - *given_at < REPETITION_WITHIN);
+        let answer = Answer { candidate, term, ballot, refusal: refusal.as_ref().map(discriminant) };
+        if self.given_at.insert(answer, now).is_some() {
             return None;
         }
+        let is_pre_vote = ballot == Ballot::PreVote;
         Some(match refusal {
             None => EventDetails::Voted { candidate, term, is_pre_vote },
             Some(refusal) => EventDetails::VoteRefused { candidate, term, is_pre_vote, refusal },
@@ -109,9 +120,24 @@ mod tests {
             (refused(5, 2, 10), "the request came late, and that replica has already won"),
             (refused(4, 3, 9), "it still takes replica 3 for the leader"),
         ] {
-            let event = RecentAnswers::default().note(&request(), &response, false, Instant::now()).unwrap();
+            let event = RecentAnswers::default().note(&request(), &response, Ballot::Vote, Instant::now()).unwrap();
             assert_eq!(event.to_string(), format!("refused replica 2 its vote for term 5: {reason}"));
         }
+    }
+
+    #[test]
+    fn only_an_answer_of_the_same_ballot_candidate_and_term_is_a_repetition() {
+        let mut answers = RecentAnswers::default();
+        let mut event = |ballot, candidate, term| {
+            let vote = Vote::new(term, RaftId::initial(candidate));
+            answers.note(&VoteRequest::new(vote, None), &VoteResponse::new(vote, None, true), ballot, Instant::now())
+        };
+        let voted = |candidate, term, is_pre_vote| Some(EventDetails::Voted { candidate, term, is_pre_vote });
+        assert_eq!(event(Ballot::PreVote, 2, 5), voted(2, 5, true));
+        assert_eq!(event(Ballot::Vote, 2, 5), voted(2, 5, false));
+        assert_eq!(event(Ballot::PreVote, 3, 5), voted(3, 5, true));
+        assert_eq!(event(Ballot::Vote, 2, 6), voted(2, 6, false));
+        assert_eq!(event(Ballot::Vote, 2, 6), None);
     }
 
     #[test]
@@ -119,7 +145,7 @@ mod tests {
         let mut answers = RecentAnswers::default();
         let start = Instant::now();
         let mut is_news = |response, seconds| {
-            answers.note(&request(), &response, true, start + Duration::from_secs(seconds)).is_some()
+            answers.note(&request(), &response, Ballot::PreVote, start + Duration::from_secs(seconds)).is_some()
         };
         assert!(is_news(refused(4, 3, 10), 0));
         assert!((1..1_000).all(|second| !is_news(refused(4, 3, 10 + second), second)));

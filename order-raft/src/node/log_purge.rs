@@ -8,7 +8,7 @@
 use super::Node;
 use crate::{
     network::messages::LinkKind,
-    raft::types::{RaftId, RaftMetrics},
+    raft::types::{LogId, RaftId, RaftMetrics},
 };
 
 /// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
@@ -31,10 +31,16 @@ pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
         is_restoring || (!has_failed && node.answered_recently(report, id))
     };
     let mut followers = report.replication.iter().flatten();
-    if !followers.any(|(id, matched)| matched.is_none_or(|last| last.index < through) && is_catching_up(*id)) {
+    if !followers.any(|(id, matched)| may_lack(*matched, through) && is_catching_up(*id)) {
         // A trigger fails only when Raft has stopped, and then the process exits anyway.
         let _ = node.raft.trigger().purge_log(through).await;
     }
+}
+
+/// Whether a follower may lack the entry at `index`. `matched` is the last entry that it is known to have. A new leader
+/// knows no follower's position yet.
+fn may_lack(matched: Option<LogId>, index: u64) -> bool {
+    matched.is_none_or(|last| last.index < index)
 }
 
 /// How to reduce the size of the log.
@@ -83,7 +89,7 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
             // trades would delay the purge for ever, and this disk would fill. So close the link to each such follower,
             // which ends the sending. The follower then gets a snapshot instead.
             for (id, matched) in report.replication.iter().flatten() {
-                if matched.is_none_or(|last| last.index < index)
+                if may_lack(*matched, index)
                     && let peer = node.peers.get(*id)
                     && !peer.state().is_restoring()
                     && let Some(link) = peer.link(LinkKind::Bulk)
@@ -98,7 +104,15 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
 
 #[cfg(test)]
 mod tests {
-    use super::{LogAction, log_action};
+    use super::{LogAction, log_action, may_lack};
+    use crate::raft::log_store::test_entries::log_id;
+
+    #[test]
+    fn a_follower_whose_position_is_unknown_may_lack_any_entry() {
+        assert!(may_lack(None, 0));
+        assert!(may_lack(Some(log_id(4, 8)), 9));
+        assert!(!may_lack(Some(log_id(4, 9)), 9));
+    }
 
     #[test]
     fn a_log_over_its_limit_loses_its_older_half_once_a_snapshot_covers_it() {

@@ -257,8 +257,9 @@ impl Node {
         }
         self.events.note(report.current_term, EventDetails::AddingLearner { replica });
         // A learner counts for no quorum, so commits do not wait while it catches up (Raft dissertation, section
-        // 4.2.1). `false` returns without waiting for that.
-        self.raft.add_learner(id, member, false).await.map(drop).map_err(|error| self.change_error(error))
+        // 4.2.1).
+        let waits_for_catch_up = false;
+        self.raft.add_learner(id, member, waits_for_catch_up).await.map(drop).map_err(|error| self.change_error(error))
     }
 
     /// Checks that this leader can connect to the address `peers` of a new member, which would otherwise never get the
@@ -410,8 +411,12 @@ impl Node {
     /// `changing_members`.
     async fn change(&self, change: Change) -> Result<(), ApiError> {
         assert!(self.changing_members.try_lock().is_err(), "a membership change runs without the lock");
-        // With `false`, removed voters leave the cluster instead of staying as learners.
-        self.raft.change_membership(change, false).await.map(drop).map_err(|error| self.change_error(error))
+        let keeps_removed_as_learners = false;
+        self.raft
+            .change_membership(change, keeps_removed_as_learners)
+            .await
+            .map(drop)
+            .map_err(|error| self.change_error(error))
     }
 
     /// Converts Raft's error for a membership change into the error that the operator sees.

@@ -99,8 +99,8 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
     }
     let own = Timestamp::of(SystemTime::now());
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
-    // Warn only from `CLOCK_WARNING_SECONDS` on. A smaller difference may come from readings that were delayed on their
-    // way. Longer delays do not occur, because a silent link closes after a few seconds.
+    // A reading can be 3 s old, because only then does a silent link close. So a smaller difference than
+    // `CLOCK_WARNING_SECONDS` may be a mere delay.
     let text = |seconds| format!("the clock is {seconds} s away from those of the other replicas; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }

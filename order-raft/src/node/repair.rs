@@ -112,9 +112,10 @@ async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
         return None;
     }
     let reply = timeout(peer.timeout(ROUND_EVERY), peer.link(LinkKind::Control)?.call(ToPeer::Stays, None)).await;
-    // The three `Ok`s mean: no timeout, the link stayed open, and the peer executed the call. `true` means that it
-    // stays.
-    matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
+    let in_time = reply.ok()?;
+    let delivered = in_time.ok()?;
+    let stays = delivered.ok()?;
+    stays.then_some(id)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use bazaar_server::offload;
 use tokio::time::sleep;
 
 use super::Node;
-use crate::{raft::fault::Fault, state_machine::store::FAMILIES};
+use crate::{raft::fault::Fault, state_machine::families::FAMILIES};
 
 /// The pause between two scrubs. The first scrub begins when the replica starts, because files are often damaged during
 /// an outage.

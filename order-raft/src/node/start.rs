@@ -133,7 +133,7 @@ pub(crate) async fn start(
         gate: Arc::clone(&gate),
         holder: Arc::clone(&catalog),
         grant: Box::new(move |acknowledged_until| granter.grant(acknowledged_until)),
-        confirmed_at: Box::new(move || leader.admit().ok()?.quorum_ack),
+        quorum_acked_at: Box::new(move || leader.admit().ok()?.quorum_ack),
         clock,
     };
     let mut tasks = JoinSet::new();
@@ -173,8 +173,9 @@ pub(crate) async fn start(
     let mut first_election_at = None;
     if is_new && !node.rejoins {
         if config.replicas.iter().all(|replica| replica.id <= node.id()) {
-            // `true` asks for a pre-vote first. If the others are not up yet, the election timer tries again.
-            raft.trigger().elect(true).await.context("cannot start the first election")?;
+            // If the others are not up yet, the election timer tries again.
+            let with_pre_vote = true;
+            raft.trigger().elect(with_pre_vote).await.context("cannot start the first election")?;
         } else {
             first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT);
         }

@@ -33,7 +33,7 @@ use crate::{
         witnesses::Witnesses,
     },
     network::messages::PeerHello,
-    startup::run::Listeners,
+    startup::Listeners,
 };
 
 const NOT_JOINED: &str = "this replica has a new data directory and has not joined a cluster; run 'bazaar init' for a new cluster, or \

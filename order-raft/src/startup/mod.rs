@@ -34,3 +34,16 @@
 pub mod joining;
 pub(crate) mod repair;
 pub mod run;
+
+use tokio::net::TcpListener;
+
+/// A replica's bound listeners.
+#[derive(Debug)]
+pub struct Listeners {
+    /// Trades, reads and health.
+    pub service: TcpListener,
+    /// Raft messages from the other replicas.
+    pub peers: TcpListener,
+    /// Administration and metrics.
+    pub admin: TcpListener,
+}

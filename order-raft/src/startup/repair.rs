@@ -59,7 +59,7 @@ use crate::{
         fault::{Fault, FaultKind},
         log_store::{LogBounds, LogStore},
     },
-    startup::{joining, run::Listeners},
+    startup::{Listeners, joining},
     state_machine::{ReplicatedState, index_of},
 };
 

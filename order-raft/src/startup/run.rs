@@ -14,7 +14,6 @@ use bazaar_server::{
     storage::data_dir::DataDir,
     telemetry::metrics::{self, DATA},
 };
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -30,22 +29,11 @@ use crate::{
         types::RaftId,
     },
     startup::{
-        joining,
+        Listeners, joining,
         repair::{Damaged, Stopper},
     },
     state_machine::{ReplicatedState, index_of, store::LastApplied},
 };
-
-/// A replica's bound listeners.
-#[derive(Debug)]
-pub struct Listeners {
-    /// Trades, reads and health.
-    pub service: TcpListener,
-    /// Raft messages from the other replicas.
-    pub peers: TcpListener,
-    /// Administration and metrics.
-    pub admin: TcpListener,
-}
 
 /// The settings of one replica.
 #[derive(Debug, Clone)]

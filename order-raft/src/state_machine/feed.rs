@@ -10,14 +10,14 @@ use bazaar_shop::{
         Store,
         rows::{self, EVENT, TIME_PEAK},
     },
-    feed::{Event, OtherEvent, Progress},
+    feed::{Event, Progress},
     filter::AccountFilter,
     limits::BASKET_LINES_MAX,
 };
 use rocksdb::{Direction, IteratorMode};
 
 use super::{
-    index::{self, Index, Listed, SEARCHED_ORDERS_MAX},
+    index::{self, Index, Listed, SEARCHED_ORDERS_MAX, others},
     store::StateDb,
 };
 use crate::raft::fault::Fault;
@@ -43,8 +43,7 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
     let (orders, others): (Events<'_>, Events<'_>) = if is_filtered && index.catch_up(db, end)? {
         let listed = |what, range| {
             let prefix = index::prefix_of(what, &query.account, query.name).expect("there is a filter");
-            // `false` means oldest first.
-            index::listed(db, &prefix, range, false)
+            index::listed(db, &prefix, range, Direction::Forward)
         };
         (
             Box::new(listed(Listed::Orders, start.orders + 1..end.orders + 1).map(|number| order(db, number?))),
@@ -86,16 +85,6 @@ fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<
         (Some(Err(_)), _) | (_, None) => one.next(),
         (_, Some(Err(_))) | (None, _) => other.next(),
     })
-}
-
-/// Iterates over the events that are not orders, beginning at the event number `from`, in the given direction.
-pub(super) fn others(
-    db: &StateDb,
-    from: u64,
-    direction: Direction,
-) -> impl Iterator<Item = Result<Box<OtherEvent>, Fault>> {
-    // Each row is a pair of its key and the event (`.1`).
-    db.rows(&[EVENT], IteratorMode::From(&rows::numbered(EVENT, from), direction)).map(|row| Ok(row?.1))
 }
 
 /// Reads the order with this order number as an event. It must exist, so a missing one counts as damage.

@@ -9,16 +9,20 @@ use std::{collections::HashMap, ops::Range};
 use bazaar_protocol::query::FindOrders;
 use bazaar_shop::{
     AccountId, Order, StockName,
-    apply::{Store, rows::INDEX, sorted},
+    apply::{
+        Store,
+        rows::{self, EVENT, INDEX},
+        sorted,
+    },
     codec,
-    feed::{Event, Progress},
+    feed::{Event, OtherEvent, Progress},
     filter::AccountFilter,
 };
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
-use super::{feed, store::StateDb};
+use super::store::StateDb;
 use crate::raft::fault::Fault;
 
 /// The key of the row that says how far the feed has been indexed.
@@ -64,7 +68,7 @@ impl Index {
         // An iterator sees the database as it was at its creation. Create the iterator over the orders first, so that
         // the second iterator sees every other event that lies between those orders.
         let mut orders = db.orders_from(done.orders).peekable();
-        let mut others = feed::others(db, done.events + 1, Direction::Forward).peekable();
+        let mut others = others(db, done.events + 1, Direction::Forward).peekable();
         let mut lists: HashMap<Vec<u8>, Vec<u64>, RandomState> = HashMap::default();
         let mut prefix = Vec::new();
         let mut weight = 0;
@@ -140,7 +144,9 @@ impl Index {
         let mut numbers: Numbers<'_> = match prefix {
             None if query.newest_first => Box::new(range.rev().map(Ok)),
             None => Box::new(range.map(Ok)),
-            Some(prefix) if self.catch_up(db, end)? => listed(db, &prefix, range, query.newest_first),
+            Some(prefix) if self.catch_up(db, end)? => {
+                listed(db, &prefix, range, if query.newest_first { Direction::Reverse } else { Direction::Forward })
+            }
             Some(_) => return Ok(None),
         };
         let mut orders = Vec::new();
@@ -209,7 +215,7 @@ fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
 }
 
 /// Iterates over the order or event numbers within `range` that the index lists under `prefix`.
-pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newest_first: bool) -> Numbers<'a> {
+pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, direction: Direction) -> Numbers<'a> {
     let rows = |number, direction| db.rows::<Vec<u64>>(prefix, IteratorMode::From(&key(prefix, number), direction));
     let unpack = |row: Result<(_, Vec<u64>), Fault>| match row {
         Ok((_, numbers)) => numbers.into_iter().map(Ok).collect(),
@@ -218,7 +224,7 @@ pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newe
     let Range { start, end } = range;
     let is_below = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number < start);
     let is_above = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number >= end);
-    if newest_first {
+    if matches!(direction, Direction::Reverse) {
         // A row's key has the last number of its list. So the first row whose key is at or above `end` can still list
         // numbers inside the range. Read that row first, and then go backwards through the earlier rows.
         let rows = rows(end, Direction::Forward).take(1).chain(rows(end.saturating_sub(1), Direction::Reverse));
@@ -228,4 +234,14 @@ pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newe
         let numbers = rows(start, Direction::Forward).flat_map(unpack);
         Box::new(numbers.skip_while(is_below).take_while(move |number| !is_above(number)))
     }
+}
+
+/// Iterates over the events that are not orders, beginning at the event number `from`, in the given direction.
+pub(super) fn others(
+    db: &StateDb,
+    from: u64,
+    direction: Direction,
+) -> impl Iterator<Item = Result<Box<OtherEvent>, Fault>> {
+    db.rows(&[EVENT], IteratorMode::From(&rows::numbered(EVENT, from), direction))
+        .map(|row| row.map(|(_key, event)| event))
 }

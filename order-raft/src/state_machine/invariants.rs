@@ -24,7 +24,10 @@ use bazaar_shop::{
 };
 use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
 
-use super::store::{ORDERS, ROWS, STOCKS, StateDb};
+use super::{
+    families::{ORDERS, ROWS, STOCKS},
+    store::StateDb,
+};
 use crate::raft::fault::Fault;
 
 const BASKETS: &str = "baskets are whole and consecutive";

@@ -36,6 +36,7 @@
 pub mod adapter;
 pub(crate) mod comparison;
 pub mod condition;
+pub mod families;
 mod feed;
 mod index;
 pub mod invariants;

@@ -5,7 +5,7 @@ use std::path::Path;
 use bazaar_server::process::open_files;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, Options};
 
-use super::store::{META, ORDERS, OUTCOMES, ROWS, STOCKS};
+use super::families::{META, ORDERS, OUTCOMES, ROWS, STOCKS};
 use crate::raft::fault::Fault;
 
 pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
@@ -41,8 +41,8 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
 /// Opens the state database or checkpoint at `path` without changing it.
 pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
     crate::raft::record_types::check(path)?;
-    // `false` means that existing write-ahead files are not an error.
-    Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), false)?)
+    let rejects_write_ahead_files = false;
+    Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), rejects_write_ahead_files)?)
 }
 
 /// The RocksDB settings that are the same for writable and read-only state databases.
@@ -70,8 +70,8 @@ fn families() -> Vec<ColumnFamilyDescriptor> {
     plain.set_block_based_table_factory(&table);
     let mut hashed = plain.clone();
     // Nearly every key that apply looks up is new. The filters answer these lookups without a search.
-    // `false` selects full filters, not RocksDB's older format with one filter for each data block.
-    table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+    let one_filter_per_block = false;
+    table.set_bloom_filter(BLOOM_BITS_PER_KEY, one_filter_per_block);
     table.set_metadata_block_size(FILTER_PARTITION_BYTES);
     hashed.set_block_based_table_factory(&table);
     hashed.set_memtable_whole_key_filtering(true);

@@ -14,7 +14,7 @@ use bazaar_shop::{
 };
 use rocksdb::{Direction, IteratorMode};
 
-use super::{ReplicatedState, feed, index_of, recent::RecentRange, store::ROWS};
+use super::{ReplicatedState, families::ROWS, feed, index_of, recent::RecentRange};
 use crate::raft::fault::Fault;
 
 /// A page of changed stocks ends with the log entry that brings it to this many changes.
@@ -86,13 +86,13 @@ impl ReplicatedState {
             }
             Query::Basket(query) => {
                 let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
-                // A basket can change during the read. So read the applied log index (`.0`) again afterwards; only that
+                // A basket can change during the read. So read the applied log index again afterwards; only that
                 // index is sure to cover the change.
-                Ok((query.encode_output(&basket), self.progress().0))
+                Ok((query.encode_output(&basket), self.index_after_apply()))
             }
             Query::Rejected(query) => {
                 let lines = self.flush_db()?.row(&rows::rejected(&query.0.normalized()))?;
-                Ok((query.encode_output(&lines), self.progress().0))
+                Ok((query.encode_output(&lines), self.index_after_apply()))
             }
             Query::Holds(query) => self.holds(query).map(|page| (query.encode_output(&page), page.log_index)),
             Query::Positions(query) => self.positions(query).map(|page| (query.encode_output(&page), page.log_index)),
@@ -103,6 +103,11 @@ impl ReplicatedState {
     fn progress(&self) -> (u64, Progress) {
         let inner = self.inner();
         (index_of(inner.position.last_applied), inner.state.progress())
+    }
+
+    /// The applied log index, after waiting for a running apply, whose writes a read may have seen.
+    fn index_after_apply(&self) -> u64 {
+        index_of(self.inner().position.last_applied)
     }
 
     /// Looks up for each order in `records` how many of its units the buyer has returned since; that is 0 for a sale.
@@ -120,8 +125,9 @@ impl ReplicatedState {
             orders.push(ReadOrder { record, returned });
         }
         // The count of returned units does not say which log entry changed it last. So an order with returns needs the
-        // newest applied log index, `self.progress().0`. Any other order needs only the index of its own entry.
-        let shown = orders.iter().map(|order| if order.returned > 0 { self.progress().0 } else { order.log_index });
+        // newest applied log index. Any other order needs only the index of its own entry.
+        let shown =
+            orders.iter().map(|order| if order.returned > 0 { self.index_after_apply() } else { order.log_index });
         let shown = shown.max().unwrap_or(0);
         Ok((orders, shown))
     }
@@ -157,9 +163,12 @@ impl ReplicatedState {
     fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, Fault> {
         let db = self.flush_db()?;
         let prefix = rows::positions_of(&query.account);
-        // The page begins after the stock `query.after`, or at the first stock if that is `None`. Appending a zero byte
-        // to a key gives the first possible key after it.
-        let start = [&prefix[..], query.after.as_ref().map_or(&[][..], StockName::as_bytes), &[0]].concat();
+        let mut start = prefix.clone();
+        if let Some(after) = &query.after {
+            start.extend(after.as_bytes());
+        }
+        // Appending a zero byte to a key gives the first possible key after it.
+        start.push(0);
         let mut positions = Vec::new();
         for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))
         {
@@ -167,6 +176,6 @@ impl ReplicatedState {
             let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(Fault::damaged)?;
             positions.push((name, position));
         }
-        Ok(Page::new(positions, query.limit, self.progress().0))
+        Ok(Page::new(positions, query.limit, self.index_after_apply()))
     }
 }

@@ -9,8 +9,9 @@ use bazaar_shop::{apply::rows::INDEX, codec, order::StoredOutcome};
 use rocksdb::{ReadOptions, WriteBatch};
 
 use super::{
+    families::{FAMILIES, ORDERS, OUTCOMES, ROWS},
     index_of,
-    store::{FAMILIES, ORDERS, OUTCOMES, ROWS, STEP_BYTES, StateDb},
+    store::{STEP_BYTES, StateDb},
 };
 use crate::raft::fault::Fault;
 

@@ -62,6 +62,13 @@ impl Drop for TemporaryCheckpoint {
     }
 }
 
+/// What is known about the newest checkpoint when another one is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Newest {
+    Trusted,
+    Damaged,
+}
+
 impl Generations {
     /// Opens the state's directories in the data directory `root`, and creates those that are missing. Deletes what a
     /// crash may have left: a temporary checkpoint, and all generations except the current one.
@@ -166,20 +173,18 @@ impl Generations {
 
     /// Creates a checkpoint of the database, and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(LastApplied, PathBuf)> {
-        // `false`: the newest checkpoint is not known to be damaged.
-        self.create(db, false)
+        self.create(db, Newest::Trusted)
     }
 
     /// Creates a checkpoint to replace the newest one, which is damaged. The two share most of their files, so the new
     /// one is verified first. If it is damaged too, this fails and keeps the old one.
     pub(super) fn replace_checkpoint(&self, db: &StateDb) -> Result<()> {
-        // `true`: the newest checkpoint is damaged.
-        self.create(db, true).map(drop)
+        self.create(db, Newest::Damaged).map(drop)
     }
 
     /// Like [`Self::try_create`], but begins again if somebody deletes the folder `snapshots` meanwhile. That does not
     /// harm the state, so it must neither stop the replica nor pass for damage.
-    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
+    fn create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // RocksDB creates a missing folder again when it opens a checkpoint, so only the inode shows a deletion. The
         // open folder keeps its number from being reused.
@@ -188,16 +193,16 @@ impl Generations {
             (Ok(folder), Ok(now)) => folder.metadata().is_ok_and(|before| before.ino() == now.ino()),
             _ => false,
         };
-        match self.try_create(db, is_newest_damaged) {
-            Err(_) if !is_same_folder() => self.try_create(db, is_newest_damaged),
+        match self.try_create(db, newest) {
+            Err(_) if !is_same_folder() => self.try_create(db, newest),
             result => result,
         }
     }
 
     /// Creates a checkpoint in a draft folder, gives it its final name, and deletes old ones. Returns its position and
-    /// its path. With `is_newest_damaged`, the new checkpoint is verified first, and replaces the newest one even if
+    /// its path. If the newest one is damaged, the new checkpoint is verified first, and replaces the newest one even if
     /// both end at the same entry.
-    fn try_create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
+    fn try_create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
         if draft.exists() {
@@ -206,14 +211,14 @@ impl Generations {
         // Somebody may have deleted the folder `snapshots`.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
-        if is_newest_damaged {
+        if newest == Newest::Damaged {
             StateDb::verify(&draft)?;
         }
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
         let position = StateDb::position_in(&draft)?;
         let path = self.snapshots.join(checkpoint_name(position.last_applied));
         // If nothing was applied since the last checkpoint, keep that one: a follower may be receiving its files.
-        if path.exists() && self.is_newest(&path) && !is_newest_damaged {
+        if path.exists() && self.is_newest(&path) && newest == Newest::Trusted {
             remove(&draft)?;
         } else {
             if path.exists() {

@@ -35,20 +35,11 @@ use crate::{
         formats,
         types::{LogId, StoredMembership},
     },
-    state_machine::options::{open_to_read, open_writable},
+    state_machine::{
+        families::{FAMILIES, META, ORDERS, OUTCOMES, ROWS, STOCKS},
+        options::{open_to_read, open_writable},
+    },
 };
-
-/// The column family that maps a big-endian order number to its [`Order`].
-pub const ORDERS: &str = "orders";
-/// The column family that maps the hash of an idempotency key to its [`StoredOutcome`].
-pub const OUTCOMES: &str = "outcomes";
-/// The column family that maps the name of a stock to the [`Stock`].
-pub const STOCKS: &str = "stocks";
-/// The column family for the keys below, and for the digests that are stored at regular order numbers.
-pub const META: &str = "meta";
-
-/// The column family for baskets, holds, positions, returns and the index: see [`rows`].
-pub const ROWS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 /// The key of the [`LastApplied`] record.
 pub const LAST_APPLIED_KEY: &[u8] = b"position";
@@ -62,7 +53,6 @@ pub const LAST_BASKET_KEY: &[u8] = b"last-basket";
 pub const OTHER_EVENTS_KEY: &[u8] = b"other-events";
 pub const TIME_PEAK_KEY: &[u8] = b"time-peak";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
-pub(crate) const FAMILIES: [&str; 5] = [ORDERS, OUTCOMES, STOCKS, META, ROWS];
 
 /// Size of one step when rows are copied or scrubbed.
 pub(super) const STEP_BYTES: usize = 1 << 20;
@@ -508,11 +498,11 @@ impl Store for StateDb {
         if let [key] = keys {
             return Ok(vec![self.read(OUTCOMES, key)?]);
         }
-        // Sort the keys here, which is faster than in RocksDB; `true` tells it so. Each key keeps its position in
-        // `keys`.
+        // Sort the keys here, which is faster than in RocksDB. Each key keeps its position in `keys`.
         let mut sorted: Vec<(KeyHash, usize)> = keys.iter().copied().zip(0..).collect();
         sorted.sort_unstable_by_key(|(key, _)| u128::from_be_bytes(*key));
-        let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), sorted.iter().map(|(key, _)| key), true);
+        let is_sorted = true;
+        let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), sorted.iter().map(|(key, _)| key), is_sorted);
         let mut outcomes = vec![None; sorted.len()];
         for ((_, position), bytes) in sorted.iter().zip(found) {
             let bytes = bytes.map_err(|error| self.failed(OUTCOMES, &error))?;

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{Cluster, Name, wait::WAIT_MAX, wait_until};
-use futures::future::try_join_all;
+use futures::{StreamExt, future::try_join_all};
 use parking_lot::Mutex;
 use stock_bazaar::{Bazaar, Error, Failure, new_key, types::*};
 use tokio::time::timeout;
@@ -89,6 +89,18 @@ async fn the_rust_client_survives_the_death_of_the_leader_and_of_frontends() -> 
     traded.lock().sort_unstable();
     ensure!(*traded.lock() == expected, "a trade happened twice or got a wrong response");
     ensure!(*followed.lock() == expected, "the feed repeated or skipped an order");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rust_feed_from_now_misses_nothing_if_it_breaks_before_its_first_item() -> Result<()> {
+    let (mut cluster, bazaar) = start().await?;
+    bazaar.create_order(&new_key(), &buy(1)?).await?;
+    let mut feed = bazaar.stream_orders(None, None).await?.into_stream();
+    cluster.kill(in_use(&cluster, &bazaar));
+    let order = bazaar.create_order(&new_key(), &buy(1)?).await?;
+    let (cursor, first) = timeout(WAIT_MAX, feed.next()).await?.context("the feed has ended")??;
+    ensure!(first.number == order.number && cursor.number == order.number, "{cursor} {first:?}");
     Ok(())
 }
 

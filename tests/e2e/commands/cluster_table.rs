@@ -65,6 +65,7 @@ fn check_rows(target: &str, rows: impl IntoIterator<Item = Row>) -> Result<()> {
         let done = run(cluster.command(&[verb, target]))?;
         let output = format!("{}{}", done.out, done.err);
         ensure!(done.status.code() == Some(code) && output.contains(says), "{row}: {done:?}");
+        ensure!(!output.contains("killing it"), "{row}: the process has not ended by itself: {output}");
         let named =
             NAMES.into_iter().find(|name| first.as_ref().unwrap_or(&output).contains(name)).context("no name")?;
         ensure!(target == "leader" || named.ends_with(target), "{row} acted on {named}");

@@ -7,7 +7,7 @@ use std::{any::Any, fmt};
 
 use bazaar_catalog::ledger::Serving;
 use bazaar_frontend::lookup::cache::Lookup;
-use bazaar_protocol::{MonotonicTime, internal::Announcement, status::raft_view::LogPosition};
+use bazaar_protocol::{LogPosition, MonotonicTime, internal::Announcement};
 
 use crate::{
     goals::{Goal, Goals},

@@ -7,7 +7,7 @@ use std::{
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
 use bazaar_frontend::lookup::cache::Cache;
-use bazaar_protocol::{MonotonicTime, internal::LeaseGrant, status::raft_view::LogPosition};
+use bazaar_protocol::{LogPosition, MonotonicTime, internal::LeaseGrant};
 
 use crate::{
     bounds::Bounds,

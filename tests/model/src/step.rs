@@ -10,9 +10,8 @@ use std::{
 use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Ledger, Serving, StockUpdate};
 use bazaar_frontend::lookup::cache::StockResponse;
 use bazaar_protocol::{
-    MonotonicTime,
+    LogPosition, MonotonicTime,
     internal::{Announcement, CatalogToFrontend, Fetch, LeaseGrant, Reading},
-    status::raft_view::LogPosition,
 };
 use bazaar_shop::Stock;
 

@@ -165,10 +165,14 @@ fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u6
             _ => bail!("no fault explains this status"),
         };
     }
-    // A hold that has ended so already needs no entry, and gets none while disks are full. So this is a read.
+    // A hold that has ended so already needs no entry, and gets none while disks are full. Such a response is a read.
     if let ["", "baskets", id, action @ ("confirm" | "cancel")] = exchange.url.path().split('/').collect::<Vec<_>>()[..]
         && body["data"]["state"].as_str().is_some_and(|state| state.starts_with(action))
+        && let [(key, request)] = &exchange.writes[..]
+        && replay.outcome(key).is_none()
     {
+        let paid = &request["total"];
+        ensure!(paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64(), "the basket has another total");
         return Ok(replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]));
     }
     let mut index = 0;

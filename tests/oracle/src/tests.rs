@@ -1,6 +1,10 @@
 //! Histories by hand. The log lists 10 of A and of B at index 1, and the key `k` buys 3 of A at index 2.
 
-use bazaar_shop::{Listing, ListingChange, Quantity, Side, Trade};
+use bazaar_shop::{
+    Listing, ListingChange, Quantity, Side, Trade,
+    operation::{Actor, BasketAction, BasketRequest, NewBasket},
+    values::Total,
+};
 
 use super::*;
 
@@ -135,4 +139,40 @@ fn a_batch_is_one_entry() {
     let writes = vec![("other".into(), json!({})), ("k".into(), json!({}))];
     let batch = Exchange { writes, ..read([1, 2], "/orders/batch", &failure(504, "unknown")) };
     assert_violation(&[batch], "only a part of the batch");
+}
+
+#[test]
+fn a_confirmation_for_a_wrong_total_never_succeeds() {
+    let line = Trade::new("k".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap()).line();
+    let basket = NewBasket {
+        key: "k".parse().unwrap(),
+        lines: vec![line],
+        account: None,
+        is_account_implied: false,
+        reference: None,
+        hold_seconds: None,
+    };
+    let action = BasketAction::Confirm { total: Some(Total(1)) };
+    let confirm = BasketRequest { key: "pay".parse().unwrap(), id: 1, action, actor: Actor::Admin, lines: None };
+    let log = [
+        log().remove(0),
+        (2, Command::new(vec![Operation::Basket(basket)])),
+        (3, Command::new(vec![Operation::OnBasket(confirm)])),
+    ];
+    let confirmed = json!({ "data": Replay::of(&log).unwrap().outcome("k").unwrap().result });
+    let verdict = |log, total: f64| {
+        let post = |seconds, path, key: &str, request| Exchange {
+            writes: vec![(key.into(), request)],
+            ..read(seconds, path, &confirmed)
+        };
+        let history = [
+            post([1, 2], "/baskets", "k", json!({})),
+            post([3, 4], "/baskets/1/confirm", "pay", json!({ "total": total })),
+        ];
+        check(log, &history).map(drop).map_err(|error| format!("{error:#}"))
+    };
+    assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 3 gives"));
+    // While disks are full, a repeated confirmation is answered without an entry.
+    verdict(&log[..2], 7.5).unwrap();
+    assert!(verdict(&log[..2], 0.01).unwrap_err().contains("another total"));
 }

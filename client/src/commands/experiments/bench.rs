@@ -109,7 +109,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     let policy = if args.kind == Kind::Lookup { Policy::ReadOnly } else { Policy::OwnOrAsk };
     let bench = async |stocks| terminal::interruptible(warm_up_and_measure(context, &args, stocks)).await;
     // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
-    let report = args.stocks.run(context, policy, None, Duration::ZERO, bench).await?;
+    let report = args.stocks.run(context, policy.into(), bench).await?;
     context.printer.print(&report);
     ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
     ensure!(report.errors.is_empty(), "found {}", counted(report.errors.values().sum::<u64>(), "error"));

@@ -254,8 +254,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
     let experiment = Experiment { context, args: &args, guard, replicas, records };
     let rounds = async |stocks| experiment.guard.protect(experiment.run(stocks)).await;
-    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
-    let report = args.stocks.run(context, Policy::Own, None, Duration::ZERO, rounds).await?;
+    let report = args.stocks.run(context, Policy::Own.into(), rounds).await?;
     context.printer.print(&report);
     if let Some(folder) = &args.out {
         write_json(folder, "failover.json", &report)?;
@@ -302,9 +301,10 @@ impl Experiment<'_> {
             rounds.push(self.round(number, stocks.clone()).await?);
         }
         // The clients have verified their orders after each round, but a later round could have lost them. So check the
-        // recorded orders of all rounds again, together with all other data. `false` requires every replica to answer.
+        // recorded orders of all rounds again, together with all other data.
         progress.set_message("comparing all copies of the data");
-        let comparison = CheckReport::new(check::rows(self.context, Some(&self.records), false).await?);
+        let all_data = check::CheckArgs { records: Some(self.records.clone()), allow_unreachable: false };
+        let comparison = CheckReport::new(check::rows(self.context, &all_data).await?);
         progress.finish_and_clear();
         let gaps = Spread::of(rounds.iter().map(|round| round.gap.total_ms)).expect("there is at least one round");
         let how = self.args.how;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_protocol::{Address, ErrorKind, api::StockView};
+use bazaar_protocol::{Address, Attempt, ErrorKind, api::StockView};
 use bazaar_shop::{Cents, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
@@ -75,18 +75,28 @@ impl Policy {
     }
 }
 
+/// What an experiment needs in order to choose its stocks.
+pub(super) struct Needs<'a> {
+    pub policy: Policy,
+    /// Another frontend that the experiment uses. Stocks are added only if it belongs to the same cluster.
+    pub second_frontend: Option<&'a Frontend>,
+    /// How long to retry the first request, which lists the existing stocks.
+    pub wait: Duration,
+}
+
+impl From<Policy> for Needs<'_> {
+    fn from(policy: Policy) -> Self {
+        Self { policy, second_frontend: None, wait: Duration::ZERO }
+    }
+}
+
 impl StockArgs {
     /// Chooses at least one stock, and calls `experiment` with the chosen stocks. Stocks that were added for this run
     /// are removed when `experiment` returns. So `experiment` must handle Ctrl-C and other signals by returning.
-    ///
-    /// `second_frontend` is another frontend that the experiment uses. Stocks are added only if that frontend belongs
-    /// to the same cluster. `wait` is how long to retry the first request, which lists the existing stocks.
     pub(super) async fn run<T>(
         &self,
         context: &Context,
-        policy: Policy,
-        second_frontend: Option<&Frontend>,
-        wait: Duration,
+        Needs { policy, second_frontend, wait }: Needs<'_>,
         experiment: impl AsyncFnOnce(Vec<StockName>) -> Result<T>,
     ) -> Result<T> {
         let frontend = &context.frontend;
@@ -241,9 +251,8 @@ impl<'a> OwnStocks<'a> {
             let name = StockName::new(&format!("{PREFIX}{number:0RANDOM_DIGITS$x}"))?;
             let change = ListingChange::list(Cents::new(100)?, QUANTITY);
             let result = self.change(name, change).await.result;
-            // A request with an unknown outcome may have added the stock, so that stock must be removed too. `false`
-            // says that the request's key is new, and was not used by an earlier command.
-            if result.is_ok() || result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(false)) {
+            // A request with an unknown outcome may have added the stock, so that stock must be removed too.
+            if result.is_ok() || result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(Attempt::First)) {
                 self.names.push(name);
             }
             result.with_context(|| format!("catalog at {}", self.catalog))?;

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use tokio::signal::unix::SignalKind;
 
-use super::stocks::{Policy, StockArgs};
+use super::stocks::{Needs, Policy, StockArgs};
 use crate::{
     commands::WAIT_S_MAX,
     context::Context,
@@ -107,8 +107,7 @@ pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
         Load::start(&context.frontend, plan).await?.finish(&mut signals).await
     };
     let policy = if args.prob > 0.0 { Policy::Ask } else { Policy::ReadOnly };
-    // `None` says that the workload uses no second frontend.
-    let (report, signal) = args.stocks.run(context, policy, None, retry_budget, workload).await?;
+    let (report, signal) = args.stocks.run(context, Needs { wait: retry_budget, ..policy.into() }, workload).await?;
     context.printer.print(&report);
     match report.complaint() {
         Some(complaint) => bail!(complaint),

@@ -4,7 +4,7 @@
 //! idempotency key. A second command with that key makes the change at most once.
 
 use anyhow::{Result, bail};
-use bazaar_protocol::ErrorKind;
+use bazaar_protocol::{Attempt, ErrorKind};
 use bazaar_server::process::output;
 use bazaar_shop::IdempotencyKey;
 use stock_bazaar::new_key;
@@ -22,14 +22,14 @@ use crate::{
 /// One write that a command sends: a trade, a basket, a return or a change of a stock.
 pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
-    /// Whether the user gave the key. If so, an earlier command may already have sent this request.
-    may_be_retry: bool,
+    /// If the user gave the key, an earlier command may already have sent this request.
+    attempt: Attempt,
 }
 
 impl Change {
     /// Begins a write with the user's key, or with a random one if the user gave none.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
-        Self { may_be_retry: key.is_some(), key: key.unwrap_or_else(new_key) }
+        Self { attempt: Attempt::retry_if(key.is_some()), key: key.unwrap_or_else(new_key) }
     }
 
     /// Waits for the response to `request`, which goes to the process at `url`. A signal such as Ctrl-C ends the wait.
@@ -81,12 +81,13 @@ impl Change {
     /// Builds the error for a failed write. If the write may have happened anyway, the error says to retry with the
     /// same key. If it was rejected under a key that the user gave, the error usually suggests a new key.
     fn failed(&self, failure: &Failure, explanation: &str) -> CliError {
-        if !failure.leaves_trade_unknown(self.may_be_retry) {
+        if !failure.leaves_trade_unknown(self.attempt) {
             // A rejection is stored under its key, so the same key would be rejected again. The hint is left out if the
             // server's message already gives it, or if the hold has ended, which no key can change.
             let no_hint =
                 [ErrorKind::KeyReused, ErrorKind::HoldExpired, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed];
-            let is_stored = self.may_be_retry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
+            let is_stored =
+                self.attempt == Attempt::MaybeRetry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
             let hint = if is_stored { "; use a new --key for another try" } else { "" };
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }

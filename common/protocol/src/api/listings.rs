@@ -138,9 +138,13 @@ impl ListingBody {
     }
 }
 
-/// The result of a change of a stock. The Boolean is true if the result repeats that of an earlier request with the
-/// same key.
-pub type Decided = (bool, Result<ListingReceipt, ApiError>);
+/// What the leader has decided about a change of a stock.
+#[derive(Debug)]
+pub struct Decided {
+    pub result: Result<ListingReceipt, ApiError>,
+    /// Whether the result repeats that of an earlier request with the same key.
+    pub is_replay: bool,
+}
 
 /// Submits a change of a stock to the leader, and returns its result.
 ///
@@ -166,15 +170,15 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
         // The key has an outcome already, and the altered request does not match it. This may be the retry of a change
         // from before the backup, so send the original request to get its first result. That is safe, because a used
         // key is never executed again.
-        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(listing).await,
+        Decided { result: Err(error), .. } if error.kind == ErrorKind::KeyReused => submit(listing).await,
         // Replace the usual message. It names the current version, which may be the very number that the client has
         // sent.
-        (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
+        Decided { result: Err(error), is_replay } if error.kind == ErrorKind::StockChanged => {
             let message = format!(
                 "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
                  cluster in X-Cluster-Id or with --if-version VERSION@{current}"
             );
-            Ok((is_replay, Err(ApiError { message, ..error })))
+            Ok(Decided { result: Err(ApiError { message, ..error }), is_replay })
         }
         decided => Ok(decided),
     }
@@ -188,7 +192,7 @@ fn listing_answer(name: StockName, decision: Decision) -> Decided {
         // The key belongs to another operation.
         _ => Err(listing_key_reused()),
     };
-    (decision.is_replay(), result)
+    Decided { result, is_replay: decision.is_replay() }
 }
 
 /// The error for a change of a stock whose idempotency key was already used for a different request.

@@ -37,6 +37,7 @@ use bazaar_shop::{
 };
 
 use crate::{
+    Attempt,
     error::{ApiError, LineError},
     query::ReadOrder,
 };
@@ -250,20 +251,18 @@ impl From<Result<TradeReceipt, ApiError>> for BatchResult {
     }
 }
 
-/// Converts the leader's decision about a trade to the result for the client. The Boolean is true if the decision
-/// repeats that of an earlier request with the same key.
-pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
-    let result = match decision.outcome() {
-        // This may be a retry whose earlier attempt still takes effect, so `true` marks the outcome as unknown.
-        None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(true)),
+/// Converts the leader's decision about a trade to the result for the client.
+pub fn trade_result(decision: &Decision) -> Result<TradeReceipt, ApiError> {
+    match decision.outcome() {
+        // An earlier attempt may still take effect.
+        None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(Attempt::MaybeRetry)),
         Some(Outcome::Accepted { number, stock_version }) => {
             Ok(TradeReceipt { transaction_number: number, stock_version })
         }
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
         // The key belongs to another operation.
         _ => Err(ApiError::key_reused()),
-    };
-    (decision.is_replay(), result)
+    }
 }
 
 /// An order.

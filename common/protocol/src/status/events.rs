@@ -2,10 +2,9 @@
 
 use std::{fmt, time::Duration};
 
+use crate::LogPosition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use super::raft_view::LogPosition;
 
 /// An event in a replica's `GET /admin/raft`, and a line in its event file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

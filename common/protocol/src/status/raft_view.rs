@@ -6,7 +6,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::{
-    ReplicaId,
+    LogPosition, ReplicaId,
     api::{DigestView, MemberView, Role},
     status::events::RaftEvent,
 };
@@ -62,14 +62,6 @@ pub struct VoteView {
     pub candidate: ReplicaId,
     /// Whether a quorum voted the same way.
     pub committed: bool,
-}
-
-/// A log entry, by its term and index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
-pub struct LogPosition {
-    // The term comes first, so that positions are ordered as in Raft: any entry of a later term is the newer one.
-    pub term: u64,
-    pub index: u64,
 }
 
 /// The extent of a replica's log, and the terms of its entries.
@@ -151,9 +143,14 @@ impl EntryState {
     /// Compares an entry with the committed part of each log. A log that gives a definite result takes precedence over
     /// a log that has purged the index.
     pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
-        let findings = logs.into_iter().filter_map(|log| log.judge(entry));
-        // `false` sorts first, so this picks a definite result if there is one. If no log can judge, the entry is open.
-        findings.min_by_key(|state| *state == Self::Unknown).unwrap_or(Self::Uncommitted)
+        let mut state = Self::Uncommitted;
+        for finding in logs.into_iter().filter_map(|log| log.judge(entry)) {
+            if finding != Self::Unknown {
+                return finding;
+            }
+            state = finding;
+        }
+        state
     }
 }
 

@@ -103,11 +103,8 @@ fn error_kinds_have_the_same_name_as_in_json() {
 #[test]
 fn a_replay_gets_the_same_answer() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
-    let (fresh, first) = trade_result(&Decision::Fresh(outcome));
-    let (replayed, again) = trade_result(&Decision::Replayed(outcome));
-    assert_eq!((fresh, replayed), (false, true));
-    assert_eq!(first, again);
-    assert_eq!(trade_result(&Decision::KeyReused).1.unwrap_err().code, 422);
+    assert_eq!(trade_result(&Decision::Fresh(outcome)), trade_result(&Decision::Replayed(outcome)));
+    assert_eq!(trade_result(&Decision::KeyReused).unwrap_err().code, 422);
 }
 
 const CONFIG: &str = include_str!("../../../../config/cluster.toml");

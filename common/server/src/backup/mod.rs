@@ -27,7 +27,7 @@ use std::{
     path::Path,
 };
 
-use bazaar_protocol::{ReplicaId, status::raft_view::LogPosition};
+use bazaar_protocol::{LogPosition, ReplicaId};
 use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
 

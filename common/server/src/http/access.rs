@@ -1,18 +1,20 @@
-//! Restricts single routes of internal listeners to certain certificates and tokens. The routes can be a `Router` or an
-//! `OpenApiRouter`.
+//! Admits a request as that of a sender, or rejects it before its body is read. Single routes of internal listeners can
+//! be restricted to certain certificates and tokens. The routes can be a `Router` or an `OpenApiRouter`.
 
 use axum::{
     extract::Request,
     http::Method,
     middleware::{Next, from_fn},
+    response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, ErrorKind};
+use bazaar_protocol::{ApiError, Attempt, ErrorKind};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
-    http::middleware::{reject, set_sender},
+    http::{error::ApiFailure, extract::has_key_header, fair::Client},
     security::{
-        auth::{Auth, tokens::Permission},
+        audit::Remote,
+        auth::{Auth, Sender, tokens::Permission},
         tls::{Identity, Peer, Tls},
     },
 };
@@ -69,4 +71,32 @@ impl Auth {
             }
         })))
     }
+}
+
+/// Builds the response to a request that is rejected before its body is read. A `POST` can be a trade, so its error
+/// also says whether the trade may have happened in an earlier attempt.
+pub fn reject(error: ApiError, request: &Request) -> Response {
+    let is_change = request.method() == Method::POST;
+    ApiFailure(if is_change { error.undecided(Attempt::retry_if(may_have_client_key(request))) } else { error })
+        .into_response()
+}
+
+/// Whether a client may have chosen an idempotency key, in a header or in the unread body.
+pub fn may_have_client_key(request: &Request) -> bool {
+    let may_be_in_body = match request.uri().path() {
+        "/orders/batch" | "/admin/stocks" => true,
+        // On a replica, `/orders` also accepts a batch, whose keys are in the body. Only internal listeners, such as
+        // those of a replica, store a `Remote` in the request.
+        "/orders" => request.extensions().get::<Remote>().is_some(),
+        _ => false,
+    };
+    may_be_in_body || has_key_header(request.headers())
+}
+
+/// Stores the sender in the request, for its handler. Returns the client to which the request is charged: the name of
+/// its token, or without a token, the address of its connection.
+pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
+    let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
+    request.extensions_mut().insert(sender);
+    client
 }

@@ -4,12 +4,12 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, api::ErrorBody, error::LineError};
+use bazaar_protocol::{ApiError, Attempt, CommitStatus, ErrorKind, api::ErrorBody, error::LineError};
 use bazaar_shop::{Cents, Rejection, values::InvalidValue};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::http::extract::json_line;
+use crate::http::json_line;
 
 const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
@@ -27,11 +27,10 @@ impl ApiFailure {
         Self(ApiError::invalid(message))
     }
 
-    /// Adds an outcome to the error of a write that the leader has not decided. `may_be_retry` says that an earlier
-    /// attempt with the same key may have been executed. See [`ApiError::undecided`].
+    /// Adds an outcome to the error of a write that the leader has not decided. See [`ApiError::undecided`].
     #[must_use]
-    pub fn undecided(self, may_be_retry: bool) -> Self {
-        Self(self.0.undecided(may_be_retry))
+    pub fn undecided(self, attempt: Attempt) -> Self {
+        Self(self.0.undecided(attempt))
     }
 }
 

@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    http::error::ApiFailure,
+    http::{error::ApiFailure, json_line},
     security::{audit::Requester, auth::Sender},
 };
 
@@ -236,16 +236,6 @@ impl<T: Serialize> IntoResponse for JsonResponse<T> {
     fn into_response(self) -> Response {
         ([(header::CONTENT_TYPE, "application/json")], json_line(&self.0)).into_response()
     }
-}
-
-/// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
-///
-/// # Panics
-/// If the value cannot be serialized. All types of responses can.
-pub fn json_line<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value).expect("a response can be serialized");
-    line.push(b'\n');
-    line
 }
 
 /// The parsed query string of a request. Unlike axum's extractor of this name, it fails with one of our JSON errors.

@@ -6,6 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
+    Attempt,
     api::{
         Data,
         listings::{Leader, ListingBody, execute},
@@ -30,25 +31,23 @@ pub async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiFailure> {
-    // A body that cannot be read may contain an idempotency key, so the request may be a retry. `undecided(true)`
-    // therefore reports its outcome as unknown.
-    let Json(body) = body.map_err(|failure| failure.undecided(true))?;
-    let has_key = body.key.is_some() || has_key_header(&headers);
+    // A body that cannot be read may contain an idempotency key, so the request may be a retry.
+    let Json(body) = body.map_err(|failure| failure.undecided(Attempt::MaybeRetry))?;
+    let attempt = Attempt::retry_if(body.key.is_some() || has_key_header(&headers));
     if headers.contains_key(header::IF_MATCH) {
         let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
-        return Err(ApiFailure::invalid(message).undecided(has_key));
+        return Err(ApiFailure::invalid(message).undecided(attempt));
     }
-    let named = named_cluster(&headers).map_err(|failure| failure.undecided(has_key))?;
-    let change = body.change().map_err(|failure| failure.undecided(has_key))?;
-    let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
+    let named = named_cluster(&headers).map_err(|failure| failure.undecided(attempt))?;
+    let change = body.change().map_err(|failure| failure.undecided(attempt))?;
+    let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(attempt))?;
     let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
     // The catalog and the frontends both store the key under the name of the sender's token. So a client may send its
     // retry to either of them.
     let listing = Listing { key: key.scoped(sender.scope()), name: body.name, change, reference: body.reference };
     let decided = execute(leader, listing, named.as_deref()).await;
-    // If the leader has made no decision, the response is an error, and is not marked as a replay.
-    let (is_replay, answer) = decided.unwrap_or_else(|error| (false, Err(error.undecided(has_key))));
-    let mut response = match answer {
+    let is_replay = decided.as_ref().is_ok_and(|decided| decided.is_replay);
+    let mut response = match decided.map_err(|error| error.undecided(attempt)).and_then(|decided| decided.result) {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),
     };

@@ -9,7 +9,7 @@ use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
 use axum::{
     Extension, Router,
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
@@ -21,9 +21,9 @@ use tracing::Instrument;
 
 use crate::{
     http::{
-        access, drain,
+        access::{self, reject, set_sender},
+        drain,
         error::{ApiFailure, accepts_problem, render_as_problem},
-        extract::has_key_header,
         fair::Client,
         framing,
         routes::{QueryParameters, Routes},
@@ -239,39 +239,12 @@ impl HttpService {
     }
 }
 
-/// Stores the sender in the request, for its handler. Returns the client to which the request is charged: the name of
-/// its token, or without a token, the address of its connection.
-pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
-    let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
-    request.extensions_mut().insert(sender);
-    client
-}
-
 /// Makes `routes` answer an unknown path with 404 and the message `not_found`, and an unknown method with 405.
 fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
     let not_allowed = "method not allowed; the header Allow lists the methods of this path";
     routes
         .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
         .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
-}
-
-/// Builds the response to a request that is rejected before its body is read. A `POST` can be a trade, so its error
-/// also says whether the trade may have happened in an earlier attempt.
-pub fn reject(error: ApiError, request: &Request) -> Response {
-    let is_change = request.method() == Method::POST;
-    ApiFailure(if is_change { error.undecided(may_have_client_key(request)) } else { error }).into_response()
-}
-
-/// Whether a client may have chosen an idempotency key, in a header or in the unread body.
-pub fn may_have_client_key(request: &Request) -> bool {
-    let may_be_in_body = match request.uri().path() {
-        "/orders/batch" | "/admin/stocks" => true,
-        // On a replica, `/orders` also accepts a batch, whose keys are in the body. Only internal listeners, such as
-        // those of a replica, store a `Remote` in the request.
-        "/orders" => request.extensions().get::<Remote>().is_some(),
-        _ => false,
-    };
-    may_be_in_body || has_key_header(request.headers())
 }
 
 /// Adds the headers that tell proxies and browsers how to cache and buffer a response.

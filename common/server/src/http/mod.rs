@@ -34,7 +34,7 @@
 //!
 //! Begin with `HttpService::call` in [`middleware`], which has all steps of a request in order.
 
-mod access;
+pub mod access;
 pub(crate) mod connections;
 pub(crate) mod drain;
 pub mod error;
@@ -47,3 +47,13 @@ pub mod probes;
 pub mod routes;
 pub mod serve;
 pub(crate) mod write_timeout;
+
+/// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
+///
+/// # Panics
+/// If the value cannot be serialized. All types of responses can.
+pub fn json_line<T: serde::Serialize>(value: &T) -> Vec<u8> {
+    let mut line = serde_json::to_vec(value).expect("a response can be serialized");
+    line.push(b'\n');
+    line
+}

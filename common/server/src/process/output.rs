@@ -10,10 +10,9 @@ use std::{
     sync::OnceLock,
 };
 
+use crate::telemetry::logs::LOGS;
 use anyhow::anyhow;
 use clap::Parser;
-
-use crate::process::start::print_error;
 
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
@@ -66,4 +65,15 @@ fn report_failure() -> bool {
 /// Whether the terminal understands no escape sequences, as in an editor's shell.
 pub fn is_dumb_terminal() -> bool {
     std::env::var_os("TERM").is_some_and(|name| name == "dumb")
+}
+
+/// Prints an error with its causes on one line of standard error.
+pub fn print_error(error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let line = format!("error: {}\n", text.trim().replace('\n', " "));
+    let is_queued = LOGS.push_last(&line);
+    if !is_queued {
+        // If this fails too, there is no other place to report it.
+        let _ = std::io::stderr().write_all(line.as_bytes());
+    }
 }

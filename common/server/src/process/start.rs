@@ -2,7 +2,7 @@
 
 use std::{
     future::Future,
-    io::{IsTerminal, Write},
+    io::IsTerminal,
     net::IpAddr,
     num::NonZeroUsize,
     os::unix::process::CommandExt as _,
@@ -21,10 +21,13 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
 use crate::{
-    process::{open_files, output},
+    process::{
+        open_files,
+        output::{self, print_error},
+    },
     security::{
         args::{self, SecurityArgs},
         tls,
@@ -106,9 +109,8 @@ impl CommonArgs {
 
     /// Sets up logging with the chosen filter and format, and starts the thread that writes the lines.
     fn start_logs(&self) -> Result<()> {
-        let filter = EnvFilter::try_new(&self.log).with_context(|| format!("invalid log filter '{}'", self.log))?;
-        let logs = tracing_subscriber::fmt()
-            .with_env_filter(filter)
+        let filter: Targets = self.log.parse().with_context(|| format!("invalid log filter '{}'", self.log))?;
+        let logs = tracing_subscriber::fmt::layer()
             .with_writer(|| &LOGS)
             // Do not let the logger report its own errors. It would write them directly to standard error, which can
             // block.
@@ -118,9 +120,10 @@ impl CommonArgs {
                     && std::env::var_os("NO_COLOR").is_none()
                     && !super::output::is_dumb_terminal(),
             );
+        let filtered = tracing_subscriber::registry().with(filter);
         match self.log_format {
-            LogFormat::Text => logs.with_target(false).init(),
-            LogFormat::Json => logs.json().flatten_event(true).init(),
+            LogFormat::Text => filtered.with(logs.with_target(false)).init(),
+            LogFormat::Json => filtered.with(logs.json().flatten_event(true)).init(),
         }
         LOGS.start().context("cannot start the thread that writes the log")
     }
@@ -269,17 +272,6 @@ async fn upkeep_metrics() {
         ticks.tick().await;
         // This fails only if the upkeep panics. We ignore that, because the next upkeep may succeed.
         let _ = tokio::task::spawn_blocking(|| metrics_handle().run_upkeep()).await;
-    }
-}
-
-/// Prints an error with its causes on one line of standard error.
-pub fn print_error(error: &anyhow::Error) {
-    let text = format!("{error:#}");
-    let line = format!("error: {}\n", text.trim().replace('\n', " "));
-    let is_queued = LOGS.push_last(&line);
-    if !is_queued {
-        // If this fails too, there is no other place to report it.
-        let _ = std::io::stderr().write_all(line.as_bytes());
     }
 }
 

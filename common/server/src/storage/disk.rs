@@ -42,6 +42,13 @@ struct Space {
     free_inodes: u64,
 }
 
+/// The state of the reserve file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reserve {
+    Allocated,
+    Missing,
+}
+
 impl Space {
     /// Measures the file system that holds `folder`. Returns `None` if it does not report its size.
     fn of(folder: &Path) -> Option<Self> {
@@ -65,9 +72,9 @@ impl Space {
         self.reserve() + stored.min(COMPACTION_BYTES_MAX)
     }
 
-    /// Rates the free space for a database of `stored` bytes. `has_reserve` says whether the reserve file is allocated
-    /// now.
-    fn room(self, stored: u64, has_reserve: bool) -> Room {
+    /// Rates the free space for a database of `stored` bytes.
+    fn room(self, stored: u64, reserve: Reserve) -> Room {
+        let has_reserve = reserve == Reserve::Allocated;
         // If the reserve is not allocated, there must also be space for it, plus a quarter. Without that quarter, the
         // next few writes would make us give the reserve up again.
         let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
@@ -100,8 +107,8 @@ impl Space {
 /// Whether the disk of `folder` has enough free space for a replica with `stored` bytes of data to keep taking trades.
 /// This call blocks.
 pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
-    // `true` rates the disk as if the reserve were already allocated. A disk of unknown size counts as having room.
-    Space::of(folder).is_none_or(|space| space.room(stored, true) == Room::Enough)
+    // A disk of unknown size counts as having room.
+    Space::of(folder).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
 }
 
 /// Warns if the disk of `folder` is nearly full. This is for a process that keeps no reserve. This call blocks.
@@ -127,7 +134,7 @@ impl Disk {
     pub fn check(&mut self, stored: u64) -> Room {
         let Some(space) = Space::of(&self.folder) else { return Room::Enough };
         warnings::set(Topic::Disk, "", space.warning(stored));
-        let room = space.room(stored, self.reserve.is_some());
+        let room = space.room(stored, if self.reserve.is_some() { Reserve::Allocated } else { Reserve::Missing });
         if room != Room::Enough {
             // Closing the reserve file frees its space, because the file has no name.
             self.reserve = None;
@@ -156,7 +163,7 @@ mod tests {
     #[test]
     fn a_disk_without_inodes_is_full() {
         let with = |free_inodes| Space { size: 1 << 40, free: 1 << 39, free_inodes };
-        let rooms = [INODES_MIN, INODES_MIN - 1, 0].map(|inodes| with(inodes).room(0, true));
+        let rooms = [INODES_MIN, INODES_MIN - 1, 0].map(|inodes| with(inodes).room(0, Reserve::Allocated));
         assert_eq!(rooms, [Room::Enough, Room::Reserve, Room::Exhausted]);
         assert!(with(INODES_MIN).warning(0).is_some_and(|text| text.contains("inodes")));
     }
@@ -167,13 +174,13 @@ mod tests {
             let at = |free| Space { size, free, free_inodes: u64::MAX };
             let reserve = at(0).reserve();
             let margin = at(0).margin(stored);
-            assert_eq!(at(margin).room(stored, true), Room::Enough);
+            assert_eq!(at(margin).room(stored, Reserve::Allocated), Room::Enough);
             assert!(at(2 * margin).warning(stored).is_some() && at(size).warning(stored).is_none());
-            assert_eq!(at(margin - 1).room(stored, true), Room::Reserve);
+            assert_eq!(at(margin - 1).room(stored, Reserve::Allocated), Room::Reserve);
             // Giving the reserve up frees it, but does not end the shortage.
-            assert_eq!(at(margin - 1 + reserve).room(stored, false), Room::Reserve);
-            assert_eq!(at(reserve / 4).room(stored, false), Room::Exhausted);
-            assert_eq!(at(margin + 2 * reserve).room(stored, false), Room::Enough);
+            assert_eq!(at(margin - 1 + reserve).room(stored, Reserve::Missing), Room::Reserve);
+            assert_eq!(at(reserve / 4).room(stored, Reserve::Missing), Room::Exhausted);
+            assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Missing), Room::Enough);
         }
     }
 }

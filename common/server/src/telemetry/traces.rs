@@ -62,8 +62,8 @@ impl TracePoint {
         let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
         let trace = TraceId::from_hex(trace).ok()?;
         let span = SpanId::from_hex(span).ok()?;
-        // `true` marks the context as received from another process.
-        let context = SpanContext::new(trace, span, flags, true, TraceState::NONE);
+        let is_remote = true;
+        let context = SpanContext::new(trace, span, flags, is_remote, TraceState::NONE);
         if is_known && context.is_valid() && context.is_sampled() { Some(Self(context)) } else { None }
     }
 

@@ -338,40 +338,41 @@ impl<S: Store> Applier<'_, S> {
     /// reserved. A wanted line becomes several lines if its units have different prices.
     fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<ChangedHold, Failure<S::Error>> {
         // `unused` counts the units of each old line that no new line takes over. `kept` has the units that each new
-        // line takes over, as pairs of a quantity and a price.
+        // line takes over.
         let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
         let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
-        let part = |units| Quantity::new(units).expect("a part of a line");
+        let quantity_of = |units| Quantity::new(units).expect("a part of a line");
         let mut draft = Draft::new(basket.account.as_ref());
         let mut lines = Vec::with_capacity(wanted.len());
         for (index, (line, mut parts)) in wanted.iter().zip(kept).enumerate() {
-            let missing = line.quantity.get() - parts.iter().map(|(units, _)| units).sum::<u64>();
-            if let Err(rejection) = parts.iter().try_for_each(|(_, price)| line.check_limit(*price)) {
+            let missing = line.quantity.get() - parts.iter().map(|part| part.units).sum::<u64>();
+            if let Err(rejection) = parts.iter().try_for_each(|part| line.check_limit(part.price)) {
                 draft.rejected.push((index, rejection));
             } else if missing > 0 {
-                let added = Line { quantity: part(missing), ..*line };
+                let added = Line { quantity: quantity_of(missing), ..*line };
                 let kept = line.quantity.get() - missing;
                 let hold =
                     |before: Balances| before.check(&added).map(|()| before.moved(Movement::Hold, added.quantity));
                 let after =
                     draft.step(self, index, line.name, |before| hold(before).map_err(|it| with_kept(it, kept)))?;
-                parts.extend(after.map(|after| (missing, line.price.unwrap_or(after.stock.price))));
+                parts
+                    .extend(after.map(|after| Part { units: missing, price: line.price.unwrap_or(after.stock.price) }));
             }
-            // Neighbouring parts with the same price (`.1`) become one line.
-            for same in parts.chunk_by(|one, other| one.1 == other.1) {
-                let quantity = part(same.iter().map(|(units, _)| units).sum());
+            // Neighbouring parts with the same price become one line.
+            for same in parts.chunk_by(|one, other| one.price == other.price) {
+                let quantity = quantity_of(same.iter().map(|part| part.units).sum());
                 lines.push(PricedLine {
                     name: line.name,
                     side: Side::Buy,
                     quantity,
-                    price: same[0].1,
+                    price: same[0].price,
                     has_own_price: line.price.is_some(),
                 });
             }
         }
         // Release the units that no new line has taken over. That cannot be rejected, so the line index 0 is unused.
         for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
-            draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, part(units))))?;
+            draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, quantity_of(units))))?;
         }
         let steps = draft.finish::<S::Error>()?;
         if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
@@ -492,9 +493,15 @@ pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket:
     }
 }
 
+/// Some units of a wanted line that all have the same price.
+#[derive(Clone)]
+struct Part {
+    units: u64,
+    price: Cents,
+}
+
 /// When a hold changes, this assigns the units that it has already to its new lines. `unused` has the number of
-/// unassigned units of each `held` line, and is reduced here. Returns the units that each `wanted` line gets, as pairs
-/// of a quantity and a price.
+/// unassigned units of each `held` line, and is reduced here. Returns the units that each `wanted` line gets.
 ///
 /// A wanted line without its own price keeps the price at which the units were reserved. But if a manager had set that
 /// price, the units cost the `current_price` of their stock. Otherwise a paid line could inherit the 0.00 of a gift.
@@ -503,7 +510,7 @@ fn keep_units(
     unused: &mut [u64],
     wanted: &[Line],
     current_price: impl Fn(&StockName) -> Cents,
-) -> Vec<Vec<(u64, Cents)>> {
+) -> Vec<Vec<Part>> {
     // The indexes of each stock's held lines, earliest first: all of them, and those whose price no manager has set.
     let mut all = BTreeMap::<StockName, VecDeque<usize>>::new();
     let mut at_reserved_prices = all.clone();
@@ -532,7 +539,7 @@ fn keep_units(
                 None if held[offer].has_own_price => current_price(&held[offer].name),
                 None => held[offer].price,
             };
-            kept[index].push((taken, price));
+            kept[index].push(Part { units: taken, price });
         }
     };
     // Lines without a price choose first, because a reserved price matters only to them.

@@ -1,18 +1,14 @@
 //! Lists that a limit cuts.
 
 use bazaar_shop::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Outcome, Quantity, Sellers, Side, Timestamp,
-    apply::{
-        Store,
-        holds::{Hold, Holds},
-        memory::MemoryShop,
-        rows,
-    },
-    basket::RejectedLines,
+    Outcome, Side, Timestamp,
+    apply::holds::{Hold, Holds},
     filter::{AccountFilter, OpenHolds},
     limits::BASKET_LINES_USUAL,
-    operation::{Actor, BasketAction, BasketRequest, Line, NewBasket, QuantityChange, Update},
+    operation::{QuantityChange, Update},
 };
+
+use crate::shop::{CONFIRM, Shop};
 
 #[test]
 fn every_list_of_holds_continues_after_its_cursor_and_shows_whether_more_follow() {
@@ -40,39 +36,11 @@ fn every_list_of_holds_continues_after_its_cursor_and_shows_whether_more_follow(
 
 #[test]
 fn a_rejected_confirmation_keeps_only_its_first_failing_lines() {
-    let key = |text| IdempotencyKey::new(text).unwrap();
-    let name = "A".parse().unwrap();
-    let count = BASKET_LINES_USUAL + 1;
-    let price = Cents::new(1).unwrap();
-    let list = ListingChange::List {
-        price,
-        quantity: count.into(),
-        max_quantity: None,
-        sellers: Sellers::Anyone,
-        max_per_account: None,
-    };
-    let line = Line { name, side: Side::Buy, quantity: Quantity::new(1).unwrap(), limit_price: None, price: None };
-    let hold = NewBasket {
-        key: key("hold"),
-        lines: vec![line; count.into()],
-        account: None,
-        is_account_implied: false,
-        reference: None,
-        hold_seconds: Some(600),
-    };
-    let nothing_left =
-        Update { quantity: Some(QuantityChange::Count { on_hand: 0, since: None }), ..Update::default() };
-    let action = BasketAction::Confirm { total: None };
-    let confirm = BasketRequest { key: key("pay"), id: 1, action, actor: Actor::Admin, lines: Some(count) };
-    let mut shop = MemoryShop::default();
-    let decisions = shop.apply(&Command::new(vec![
-        Listing::new(key("list"), name, list).into(),
-        Operation::Basket(hold),
-        Listing::new(key("count"), name, ListingChange::Update(nothing_left)).into(),
-        Operation::OnBasket(confirm),
-    ]));
-    assert_eq!(decisions.unwrap()[3].outcome(), Some(Outcome::BasketRejected));
-    let RejectedLines(lines) = shop.store.row(&rows::rejected(&key("pay"))).unwrap().unwrap();
-    let indexes: Vec<_> = lines.iter().map(|(index, _)| *index).collect();
-    assert_eq!(indexes, Vec::from_iter(0..usize::from(BASKET_LINES_USUAL)));
+    let mut shop = Shop::new();
+    shop.basket(&[("A", Side::Buy, 1); BASKET_LINES_USUAL as usize + 1], Some(600)).unwrap();
+    shop.update(Update { quantity: Some(QuantityChange::Count { on_hand: 0, since: None }), ..Update::default() })
+        .unwrap();
+    let key = shop.key();
+    assert_eq!(shop.settle(1, CONFIRM), Ok(Outcome::BasketRejected));
+    assert!(shop.rejected_lines(&key).iter().map(|(index, _)| *index).eq(0..BASKET_LINES_USUAL.into()));
 }

@@ -16,10 +16,7 @@ use super::{
     picture::{Look, Message, Node, Picture},
     text::{clock, grouped, ms},
 };
-use crate::dashboard::{
-    history::{ObservedFailover, ObservedOutage},
-    model::View,
-};
+use crate::dashboard::model::{ObservedFailover, ObservedOutage, View};
 
 /// Renders the last failovers: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {

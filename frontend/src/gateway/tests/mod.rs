@@ -14,8 +14,8 @@ use bazaar_server::CallError;
 use bazaar_shop::{Cents, IdempotencyKey, Operation, Outcome, Quantity, Side, StockName, Trade, order::Decision};
 
 use super::{
-    batcher::{CallId, Input, Output, WorkId},
-    state::{GatewayEffect, GatewayEvent, GatewayState, Route},
+    batcher::{CallId, GatewayEffect, Input, Output, Route, WorkId},
+    state::{GatewayEvent, GatewayState},
 };
 
 const TRADE_DEADLINE_MS: u64 = 10_000;

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     network::messages::{LinkKind, PeerHello},
-    startup::{joining, run::Listeners},
+    startup::{Listeners, joining},
 };
 
 const PROCESSES: [Process; 5] = [Frontend, Catalog, Replica(1), Operator, Monitor];

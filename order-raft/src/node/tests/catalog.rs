@@ -1,8 +1,8 @@
 //! Which replies of the catalog release entries. The test plays the catalog, over a real link.
 
 use bazaar_protocol::{
+    LogPosition,
     internal::{Announcement, CatalogHello, CatalogToReplica, PublishBatch, PublishReply, ReplicaToCatalog},
-    status::raft_view::LogPosition,
 };
 use bazaar_server::{
     CallError,

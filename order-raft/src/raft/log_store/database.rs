@@ -89,10 +89,10 @@ impl Database {
         options.create_if_missing(false);
         options.create_missing_column_families(false);
         crate::raft::record_types::check(path)?;
-        // `false` means that existing write-ahead files are not an error.
-        let db = DB::open_cf_descriptors_read_only(&options, path, families(), false).map_err(|error| {
-            Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
-        })?;
+        let rejects_write_ahead_files = false;
+        let db = DB::open_cf_descriptors_read_only(&options, path, families(), rejects_write_ahead_files).map_err(
+            |error| Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display())),
+        )?;
         Ok(Self { db, path: path.to_owned() })
     }
 
@@ -153,8 +153,8 @@ impl Database {
 
     /// Makes all earlier writes durable.
     pub(super) fn sync(&self) -> Result<(), Fault> {
-        // `true` makes RocksDB also fsync the write-ahead log after writing its buffer.
-        self.db.flush_wal(true).map_err(|error| Fault::from(&error))
+        let with_fsync = true;
+        self.db.flush_wal(with_fsync).map_err(|error| Fault::from(&error))
     }
 
     /// Writes all data that RocksDB holds in memory to table files, and begins a new write-ahead file. The earlier

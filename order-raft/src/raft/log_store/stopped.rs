@@ -80,7 +80,7 @@ fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>, committed: Option
 mod tests {
     use std::{collections::BTreeMap, fs};
 
-    use bazaar_protocol::status::raft_view::LogPosition;
+    use bazaar_protocol::LogPosition;
     use bazaar_shop::{Command, IdempotencyKey, Quantity, Side, StockName, operation::Trade};
     use openraft::EntryPayload;
     use serde_json::json;

@@ -1,7 +1,8 @@
 //! The log and its entries as JSON, for `GET /admin/raft`, `GET /admin/log` and `bazaar log`.
 
 use bazaar_protocol::{
-    status::raft_view::{EntryView, LogPosition, LogView},
+    LogPosition,
+    status::raft_view::{EntryView, LogView},
     text,
 };
 use bazaar_shop::{Command, Operation, codec::DecodeError};
@@ -92,4 +93,18 @@ fn item(operation: &Operation) -> Value {
         item[if name == "type" { "side" } else { name }] = value.clone();
     }
     item
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_store::test_entries::log_id;
+
+    #[test]
+    fn entries_up_to_and_including_the_commit_index_are_committed() {
+        let entry = Entry { log_id: log_id(4, 9), payload: EntryPayload::Blank };
+        let is_committed =
+            |committed: Option<u64>| entry_view(&entry, committed.map(|index| log_id(4, index))).unwrap().committed;
+        assert_eq!([None, Some(8), Some(9), Some(10)].map(is_committed), [false, false, true, true]);
+    }
 }

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::state_machine::{
+    families::{ORDERS, ROWS},
     invariants::{SEARCHED_BUCKETS_MAX, verify},
-    store::{ORDERS, ROWS},
 };
 
 fn ann() -> AccountId {

@@ -4,7 +4,7 @@ use Side::Buy;
 use bazaar_protocol::query::FoundEvents;
 use bazaar_shop::{
     feed::Progress,
-    operation::{NewBasket, Return},
+    operation::{Actor, NewBasket, Return},
 };
 
 use super::{shop::Shop, *};
@@ -107,7 +107,7 @@ fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
     };
     shop.run(Operation::Basket(hold)).unwrap();
     shop.settle(1, CONFIRM).unwrap();
-    let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: shop.actor.clone() };
+    let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: Actor::Token };
     shop.run(Operation::Return(refund)).unwrap();
 
     let events = query(&shop.state, FindEvents { after: 2, ..all() }).0.events;

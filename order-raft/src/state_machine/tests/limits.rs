@@ -11,9 +11,10 @@ use bazaar_shop::{
 use super::{shop::Shop, *};
 use crate::state_machine::{
     adapter::APPLY_ENTRIES_MAX,
+    families::ORDERS,
     index::{LAG_ORDERS_MAX, Listed, ROW_ORDERS_MAX, SEARCHED_ORDERS_MAX, STEP_ORDERS_MAX},
     reads::QUERY_CHANGES_MAX,
-    store::{ORDERS, STEP_BYTES},
+    store::STEP_BYTES,
 };
 
 /// Reads page after page. `read` gets the cursor, and returns a page with the next cursor, if there is one.
@@ -84,15 +85,21 @@ fn the_index_lists_every_order_once_across_its_steps_and_rows() {
     let row = ROW_ORDERS_MAX as u64;
     for (account, stock, others) in [(ann(), None, vec![count + 3]), (None.into(), Some(name("A")), vec![1, count + 3])]
     {
-        let listed = |what, range, newest_first| {
+        let listed = |what, range, direction| {
             let prefix = index::prefix_of(what, &account, stock).unwrap();
-            index::listed(&db, &prefix, range, newest_first).map(Result::unwrap).collect::<Vec<_>>()
+            index::listed(&db, &prefix, range, direction).map(Result::unwrap).collect::<Vec<_>>()
         };
         for range in [1..count + 1, row..row + 1, row + 1..2 * row, row - 1..2 * row + 2] {
-            assert!(listed(Listed::Orders, range.clone(), false).into_iter().eq(range.clone()), "{range:?}");
-            assert!(listed(Listed::Orders, range.clone(), true).into_iter().eq(range.clone().rev()), "{range:?}");
+            assert!(
+                listed(Listed::Orders, range.clone(), rocksdb::Direction::Forward).into_iter().eq(range.clone()),
+                "{range:?}"
+            );
+            assert!(
+                listed(Listed::Orders, range.clone(), rocksdb::Direction::Reverse).into_iter().eq(range.clone().rev()),
+                "{range:?}"
+            );
         }
-        assert_eq!(listed(Listed::OtherEvents, 1..u64::MAX, false), others);
+        assert_eq!(listed(Listed::OtherEvents, 1..u64::MAX, rocksdb::Direction::Forward), others);
     }
 }
 

@@ -5,7 +5,6 @@ mod baskets;
 mod costs;
 mod events;
 mod limits;
-mod open_holds;
 mod shop;
 pub(crate) mod shown;
 mod storage;
@@ -17,12 +16,12 @@ use bazaar_protocol::{
     query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
 };
 use bazaar_shop::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, Stock,
-    StockName, Timestamp, Trade,
+    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, StockName,
+    Timestamp, Trade,
     basket::Basket,
     digest::Digest,
     feed::Event,
-    limits::{BASKET_LINES_MAX, STOCK_QUANTITY_MAX},
+    limits::BASKET_LINES_MAX,
     operation::BasketAction,
     order::{Decision, Outcome},
 };
@@ -112,11 +111,6 @@ pub(crate) fn add_rows_with_late_damage(state: &ReplicatedState, family: &str) {
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
 
-fn ordered(outcome: Outcome) -> Decision {
-    let Outcome::Accepted { number, stock_version } = outcome else { panic!("{outcome:?}") };
-    Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: Timestamp::from_millis(0) }
-}
-
 pub(crate) fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Output, u64) {
     let (result, shown) = state.read(&query.clone().into()).unwrap();
     (query.decode_output(&result).unwrap(), shown)
@@ -151,21 +145,6 @@ pub(crate) fn indexed_orders(state: &ReplicatedState) -> u64 {
 }
 
 #[test]
-fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let buy = Command::new(vec![trade("k", "A", Side::Buy, 30)]);
-    let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
-    assert_eq!(apply(&state, 2, &buy), [ordered(accepted)]);
-    let before = state.inventory().unwrap().stocks;
-    assert_eq!(apply(&state, 3, &buy), [Decision::Replayed(accepted)]);
-    let other = Command::new(vec![trade("k", "A", Side::Buy, 31)]);
-    assert_eq!(apply(&state, 4, &other), [Decision::KeyReused]);
-    assert_eq!(state.inventory().unwrap().stocks, before);
-    assert_eq!(state.totals().orders, 1);
-}
-
-#[test]
 fn a_key_with_quotes_or_spaces_is_stored_and_found_without_them() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
@@ -173,27 +152,6 @@ fn a_key_with_quotes_or_spaces_is_stored_and_found_without_them() {
     let outcomes = apply(&state, 2, &Command::new(buys.to_vec())).into_iter().map(|decision| decision.outcome());
     assert!(outcomes.eq([1; 3].map(|number| Some(Outcome::Accepted { number, stock_version: 2 }))));
     assert_eq!(query(&state, OutcomeByKey(key("\"new\""))).0.unwrap().1.unwrap().key, key("new"));
-}
-
-#[test]
-fn a_key_repeated_within_one_entry_is_decided_once() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let buy = trade("k", "A", Side::Buy, 1);
-    let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
-    let decisions = apply(&state, 2, &Command::new(vec![buy.clone(), buy]));
-    assert_eq!(decisions, [ordered(accepted), Decision::Replayed(accepted)]);
-}
-
-#[test]
-fn a_rejected_key_stays_rejected_even_if_the_trade_becomes_possible() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let too_many = Command::new(vec![trade("k", "B", Side::Buy, 60)]);
-    let first = apply(&state, 2, &too_many);
-    apply(&state, 3, &Command::new(vec![trade("more", "B", Side::Sell, 100)]));
-    let Decision::Fresh(outcome @ Outcome::Rejected(_)) = first[0].clone() else { panic!("{first:?}") };
-    assert_eq!(apply(&state, 4, &too_many), [Decision::Replayed(outcome)]);
 }
 
 #[test]
@@ -210,22 +168,6 @@ fn an_order_keeps_its_time_and_reference() {
     }
     let order = query(&ReplicatedState::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
     assert_eq!((order.time, order.record.reference), (time, reference));
-}
-
-/// Sets counters of the stock A that only millions of trades could reach.
-fn change_record(state: &ReplicatedState, change: impl FnOnce(&mut Stock)) {
-    change(state.inner.write().state.stocks.get_mut(&name("A")).unwrap());
-}
-
-#[test]
-fn a_full_volume_rejects_no_trade() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    change_record(&state, |record| record.trade_volume = STOCK_QUANTITY_MAX - 1);
-    let decisions = apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 2)]));
-    assert!(matches!(decisions[..], [Decision::Ordered { .. }]));
-    let stock = state.inventory().unwrap().stocks[0];
-    assert_eq!((stock.on_hand, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
 }
 
 #[test]

@@ -9,22 +9,18 @@ use bazaar_shop::{
 
 use super::*;
 
-pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
-
 /// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
 pub(super) struct Shop {
     pub(super) state: Arc<ReplicatedState>,
     folder: tempfile::TempDir,
     pub(super) now_ms: u64,
-    pub(super) token: &'static str,
-    pub(super) actor: Actor,
 }
 
 impl Shop {
     pub(super) fn new() -> Self {
         let (folder, state) = open();
         apply(&state, 1, &listed());
-        Self { state, folder, now_ms: 50 * YEAR_MS, token: "till", actor: Actor::Token }
+        Self { state, folder, now_ms: 1_000_000 }
     }
 
     pub(super) fn restarted(self) -> Self {
@@ -33,7 +29,7 @@ impl Shop {
     }
 
     pub(super) fn key(&self) -> IdempotencyKey {
-        key(&self.state.applied_index().to_string()).scoped(KeyScope::new(self.token).ok().as_ref())
+        key(&self.state.applied_index().to_string()).scoped(KeyScope::new("till").ok().as_ref())
     }
 
     pub(super) fn apply(&self, operations: Vec<Operation>) -> Vec<Decision> {
@@ -77,7 +73,7 @@ impl Shop {
             key: self.key(),
             id,
             action,
-            actor: self.actor.clone(),
+            actor: Actor::Token,
             lines: Some(BASKET_LINES_MAX as u16),
         }))
     }
@@ -89,24 +85,16 @@ impl Shop {
             number,
             quantity: Quantity::new(quantity).ok(),
             restock: true,
-            actor: self.actor.clone(),
+            actor: Actor::Token,
         }))
     }
 
-    pub(super) fn change(&self, change: ListingChange) -> Result<Outcome, Rejection> {
-        self.run(Listing { key: self.key(), name: name("A"), change, reference: None }.into())
-    }
-
     pub(super) fn update(&self, update: Update) -> Result<Outcome, Rejection> {
-        self.change(ListingChange::Update(update))
+        self.run(Listing::new(self.key(), name("A"), ListingChange::Update(update)).into())
     }
 
     pub(super) fn read(&self, id: u64) -> Basket {
         query(&self.state, BasketById(id)).0.unwrap()
-    }
-
-    pub(super) fn order(&self, number: u64) -> Order {
-        query(&self.state, OrderByNumber(number)).0.unwrap().record
     }
 
     /// Of A: available, held, and owned by `ann`.

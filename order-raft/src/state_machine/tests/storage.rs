@@ -85,7 +85,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     const BUFFER_BYTES: usize = options::WRITE_BUFFER_BYTES / 8;
     let (_folder, state) = open();
     let db = state.flush_db().unwrap();
-    db.db().set_options_cf(db.family(store::ORDERS), &[("write_buffer_size", &BUFFER_BYTES.to_string())]).unwrap();
+    db.db().set_options_cf(db.family(families::ORDERS), &[("write_buffer_size", &BUFFER_BYTES.to_string())]).unwrap();
     // Enough for one flush, but not for two.
     let trades: Vec<Trade> = (0..BUFFER_BYTES / 250)
         .map(|number| trade(&format!("{number:0>250}"), "A", [Side::Buy, Side::Sell][number % 2], 1))

@@ -8,11 +8,13 @@ use bazaar_order_raft::{
         types::{Entry, LogId},
     },
     state_machine::{
-        apply_entry, index_of,
+        apply_entry,
+        families::{META, ORDERS, OUTCOMES, ROWS, STOCKS},
+        index_of,
         recent::RecentChanges,
         store::{
-            LAST_APPLIED_KEY, LAST_BASKET_KEY, LastApplied, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, ROWS, Row,
-            STOCKS, TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
+            LAST_APPLIED_KEY, LAST_BASKET_KEY, LastApplied, OTHER_EVENTS_KEY, Row, TIME_PEAK_KEY, TOTALS_KEY,
+            VERSION_KEY, digest_key, put_rows,
         },
     },
 };

@@ -48,7 +48,7 @@ use bazaar_shop::StockName;
 use clap::Args;
 use report::{Cache, Measurements, SweepReport};
 
-use super::stocks::{Policy, StockArgs};
+use super::stocks::{Needs, Policy, StockArgs};
 use crate::{
     api::frontend::Frontend,
     context::Context,
@@ -123,7 +123,8 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
     let uncached = args.url_uncached.as_deref().map(|url| context.at(url)).transpose()?;
     let uncached = uncached.as_ref().map(|context| &context.frontend);
     let sweep = async |stocks| measure(context, uncached, &args, stocks).await;
-    let report = args.stocks.run(context, Policy::OwnOrAsk, uncached, RETRY_BUDGET, sweep).await?;
+    let needs = Needs { policy: Policy::OwnOrAsk, second_frontend: uncached, wait: RETRY_BUDGET };
+    let report = args.stocks.run(context, needs, sweep).await?;
     context.printer.print(&report);
     if let Some(folder) = &args.out {
         write_json(folder, "sweep.json", &report)?;

@@ -164,8 +164,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
         }
         Ok(tour.promises)
     };
-    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
-    let promises = args.stocks.run(context, Policy::Own, None, Duration::ZERO, tour).await?;
+    let promises = args.stocks.run(context, Policy::Own.into(), tour).await?;
     let ok = promises.iter().all(|row| row.passed);
     let next = next_steps(guard.is_some());
     context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64(), next });

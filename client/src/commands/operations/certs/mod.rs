@@ -226,8 +226,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     ];
     let files: Vec<NewFile> = authority.into_iter().chain(issue_all(&issuer, dir, &subjects, args.days)?).collect();
     files::create(dir, &files)?;
-    // `true` makes the report say that the authority is new.
-    Ok(Issued::new(dir, &subjects, true))
+    Ok(Issued { has_new_authority: true, ..Issued::new(dir, &subjects) })
 }
 
 /// Replaces the key and the certificate of every subject, and signs with the existing authority.
@@ -248,8 +247,7 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
         subject.keep_hosts(&certificate_of(dir, subject.identity))?;
     }
     files::replace(&issue_all(&Issuer::trusted_by(&pem, &dir.join(AUTHORITY))?, dir, &subjects, args.days)?)?;
-    // `false` makes the report say that the authority is unchanged.
-    Ok(Issued::new(dir, &subjects, false))
+    Ok(Issued::new(dir, &subjects))
 }
 
 /// Creates a key and a certificate for each subject, valid for `days` days. Returns them as files for the directory
@@ -299,16 +297,15 @@ fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
 struct Issued {
     dir: PathBuf,
     processes: Vec<String>,
-    /// Whether the command has also created the authority.
     #[serde(skip)]
-    is_new: bool,
+    has_new_authority: bool,
 }
 
 impl Issued {
-    /// Creates the report on the certificates of `subjects`. `is_new` says whether the authority was created too.
-    fn new(dir: &Path, subjects: &[Subject], is_new: bool) -> Self {
+    /// Creates the report on the certificates of `subjects`.
+    fn new(dir: &Path, subjects: &[Subject]) -> Self {
         let processes = subjects.iter().map(|subject| subject.identity.to_string()).collect();
-        Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), processes, is_new }
+        Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), processes, has_new_authority: false }
     }
 }
 
@@ -316,7 +313,7 @@ impl Report for Issued {
     fn to_text(&self, _colour: bool) -> String {
         let dir = self.dir.display();
         let processes = self.processes.join(", ");
-        if !self.is_new {
+        if !self.has_new_authority {
             return format!(
                 "replaced the keys and certificates of {processes} in {dir}\n\
                  running processes load them within seconds"

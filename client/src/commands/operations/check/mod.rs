@@ -75,7 +75,7 @@ pub struct CheckArgs {
 
 /// Runs `bazaar check`: prints the result of every check, and fails if one of them has failed.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
-    let report = CheckReport::new(rows(context, args.records.as_deref(), args.allow_unreachable).await?);
+    let report = CheckReport::new(rows(context, &args).await?);
     context.printer.print(&report);
     if !report.ok {
         bail!("some checks failed; see the rows marked FAIL");
@@ -83,10 +83,11 @@ pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs all checks. `records` is a file with acknowledged orders that must exist.
-pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: bool) -> Result<Vec<Row>> {
+/// Runs all checks.
+pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let config = context.cluster()?;
-    let (mut records, recorded_cluster) = records.map_or_else(|| Ok((Records::new(), None)), read_records)?;
+    let (mut records, recorded_cluster) =
+        args.records.as_deref().map_or_else(|| Ok((Records::new(), None)), read_records)?;
     // Records of another cluster would all be reported as lost orders. So drop them, and keep one failed row in
     // `foreign` that names the real mistake.
     let mut foreign = None;
@@ -103,7 +104,7 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     let all = Replica::all(&config, context.frontend.caller());
     must_have_access(&context.frontend, &all).await?;
     must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
-    let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
+    let rows = check(&context.frontend, &config.catalog.service, &all, records, args.allow_unreachable).await;
     // A token that is bound to one account sees only that account's events, so what it misses is no fault in the data.
     if rows.iter().any(|row| !row.passed) && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";

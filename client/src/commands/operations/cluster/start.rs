@@ -102,7 +102,12 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
     let names = processes(&config, frontends);
     let is_complete = names.iter().all(|name| running.contains_key(name));
     if !is_complete || Credentials::of(folder).is_none() {
-        prepare_credentials(cluster, &config, args, !running.is_empty())?;
+        ensure!(
+            !args.secure || running.is_empty() || Credentials::of(folder).is_some(),
+            "the cluster already runs without --secure; stop it first with: {}",
+            advice::command("cluster stop")
+        );
+        prepare_credentials(cluster, &config, args)?;
     }
     let cluster = cluster.connected()?;
     let mut servers = cluster.check(&names, &config).await?;
@@ -159,8 +164,7 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     // Check everything before stopping any process, so that a mistake in the configuration leaves the cluster running.
     let args = StartArgs { frontends: None, secure: false };
     folder.choose_cluster_id()?;
-    // `true` tells the function to treat the cluster as running.
-    prepare_credentials(cluster, &config, &args, true)?;
+    prepare_credentials(cluster, &config, &args)?;
     let names = processes(&config, folder.frontends());
     cluster.connected()?.check(&names, &config).await?.iter().try_for_each(|server| server.must_have_ports(folder))?;
     folder.stop_all().await?;
@@ -170,21 +174,10 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
 
 /// Creates or renews the certificates and the token, if the user gave `--secure` now or at an earlier start. A cluster
 /// stays secure, so that forgetting the flag once does not open it to everybody.
-fn prepare_credentials(
-    cluster: &LocalCluster,
-    config: &ClusterConfig,
-    args: &StartArgs,
-    is_running: bool,
-) -> Result<()> {
-    let is_secure = Credentials::of(&cluster.folder).is_some();
-    if !is_secure && !args.secure {
+fn prepare_credentials(cluster: &LocalCluster, config: &ClusterConfig, args: &StartArgs) -> Result<()> {
+    if !args.secure && Credentials::of(&cluster.folder).is_none() {
         return Ok(());
     }
-    ensure!(
-        is_secure || !is_running,
-        "the cluster already runs without --secure; stop it first with: {}",
-        advice::command("cluster stop")
-    );
     ensure!(
         config.tls.is_none() && config.auth.is_none(),
         "{} has [tls] or [auth], but a cluster with --secure uses {}; use only one of them",

@@ -20,9 +20,9 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bazaar_protocol::{
-    ReplicaId,
+    LogPosition, ReplicaId,
     api::{Health, Role},
-    status::raft_view::{EntryState, EntryView, LogPosition, StoppedEntry, StoppedLog},
+    status::raft_view::{EntryState, EntryView, StoppedEntry, StoppedLog},
 };
 use clap::Args;
 use futures::future::join_all;

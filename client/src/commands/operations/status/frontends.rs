@@ -4,10 +4,7 @@ use bazaar_protocol::{ErrorKind, status::health::FrontendReport};
 use bazaar_server::Caller;
 use serde::Serialize;
 
-use super::{
-    outage::{Outage, outage},
-    wording::reason,
-};
+use super::outage::{Outage, outage, reason};
 use crate::{local_cluster::Name, output::exit::Failure};
 
 /// What the status shows about one frontend.

@@ -173,7 +173,7 @@ impl StatusReport {
     fn process_cells(&self, name: Name, address: &str, problem: Option<&String>, works: bool) -> Vec<Cell> {
         let state = match problem {
             None => "ready",
-            Some(_) if self.denied.contains(&name) => wording::NOT_PERMITTED,
+            Some(_) if self.denied.contains(&name) => outage::NOT_PERMITTED,
             Some(_) if self.silent.contains(&name) => "down",
             Some(_) if works => "degraded",
             Some(_) => "not ready",
@@ -306,7 +306,7 @@ pub(crate) async fn collect(
     more_frontends: &[String],
 ) -> StatusReport {
     let survey = Survey::take(context, config, first, more_frontends).await;
-    let catalog = survey.catalog.as_ref().map(wording::reason);
+    let catalog = survey.catalog.as_ref().map(outage::reason);
     let frontends: Vec<_> = survey.frontends.iter().map(|row| row.report.clone()).collect();
     let ClusterHealth { state, sentence, blocker, leader_last } =
         assess(&survey.reports, catalog.as_deref(), &frontends);

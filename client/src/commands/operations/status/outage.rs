@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bazaar_protocol::{ErrorKind, api::Health};
 
-use crate::output::exit::Failure;
+use crate::output::exit::{Failure, advised};
 
 /// How long a killed process may take to exit.
 const EXIT_TIME: Duration = Duration::from_millis(100);
@@ -69,6 +69,20 @@ pub(super) fn outage(failure: &Failure) -> Option<Outage> {
         _ if failure.kind() == Some(ErrorKind::InvalidRequest) => Some(Outage::NotPermitted),
         _ if failure.status().is_none() => Some(Outage::Silent),
         _ => None,
+    }
+}
+
+pub(super) const NOT_PERMITTED: &str = "not permitted";
+
+/// Describes why a request failed. Adds "not permitted" if the credentials are the cause and the failure does not say
+/// so.
+pub(super) fn reason(failure: &Failure) -> String {
+    let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
+        || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
+        format!("{NOT_PERMITTED} ({})", advised(failure))
+    } else {
+        advised(failure)
     }
 }
 

@@ -16,8 +16,7 @@ use futures::future::{join_all, join4};
 
 use super::{
     frontends::{self, FirstFrontend, FrontendRow},
-    outage::{Outage, outage, settled},
-    wording::reason,
+    outage::{Outage, outage, reason, settled},
 };
 use crate::{
     api::admin::{Replica, catalog_frontends, ready},

@@ -6,25 +6,16 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ErrorKind,
     api::LOST_CLUSTER_ADVICE,
     status::health::{ReplicaReport, healths},
 };
 use serde::{Serialize, Serializer};
 
-use super::{
-    diagnosis::{Fault, Step},
-    outage::{Outage, outage},
-};
+use super::diagnosis::{Fault, Step};
 use crate::{
     local_cluster::{Verb, command_line},
-    output::{
-        advice,
-        exit::{Failure, advised},
-    },
+    output::advice,
 };
-
-pub(super) const NOT_PERMITTED: &str = "not permitted";
 
 impl fmt::Display for Fault {
     /// Writes the sentence that describes this fault to the operator.
@@ -100,18 +91,6 @@ impl Serialize for Step {
     /// Serializes the step as the same sentence that the text output shows.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
-    }
-}
-
-/// Describes why a request failed. Adds "not permitted" if the credentials are the cause and the failure does not say
-/// so.
-pub(super) fn reason(failure: &Failure) -> String {
-    let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
-        || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
-    if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
-        format!("{NOT_PERMITTED} ({})", advised(failure))
-    } else {
-        advised(failure)
     }
 }
 

@@ -44,10 +44,10 @@ impl Listener {
         Self { listener, acceptor: None, hosts: names.allowed_at(address) }
     }
 
-    /// Creates a listener with TLS. If `identifies_peers` is set, a client's certificate must name an identity. Any
-    /// `Host` is accepted, because clients check the name against our certificate themselves.
-    pub(super) fn with_tls(listener: TcpListener, config: Arc<ServerConfig>, identifies_peers: bool) -> Self {
-        Self { listener, acceptor: Some(TlsAcceptor { config, identifies_peers }), hosts: AllowedHosts::Any }
+    /// Creates a listener with TLS. Any `Host` is accepted, because clients check the name against our certificate
+    /// themselves.
+    pub(super) fn with_tls(listener: TcpListener, acceptor: TlsAcceptor) -> Self {
+        Self { listener, acceptor: Some(acceptor), hosts: AllowedHosts::Any }
     }
 
     /// Waits for the next connection, and returns it with the address of the client. The TLS handshake is left to the
@@ -70,9 +70,9 @@ impl Listener {
 /// Performs the server's side of TLS handshakes.
 #[derive(Debug, Clone)]
 pub struct TlsAcceptor {
-    config: Arc<ServerConfig>,
+    pub(super) config: Arc<ServerConfig>,
     /// Whether the clients' certificates must name a process of the cluster, an operator or a monitor.
-    identifies_peers: bool,
+    pub(super) identifies_peers: bool,
 }
 
 /// Why an accepted connection did not become a TLS connection.

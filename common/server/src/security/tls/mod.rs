@@ -159,16 +159,14 @@ impl Tls {
         let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let verifier = Arc::clone(&files.authority);
         let config = without_resumption(server_config().with_client_cert_verifier(verifier), &files.own);
-        // `true` makes the listener read each client's identity from its certificate.
-        Listener::with_tls(listener, config, true)
+        Listener::with_tls(listener, TlsAcceptor { config, identifies_peers: true })
     }
 
     /// A listener for clients, which need no certificate.
     pub fn public(&self, listener: TcpListener) -> Listener {
         let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let config = without_resumption(server_config().with_no_client_auth(), &files.public);
-        // `false` says that clients have no identity for the listener to read.
-        Listener::with_tls(listener, config, false)
+        Listener::with_tls(listener, TlsAcceptor { config, identifies_peers: false })
     }
 
     /// Opens connections to other processes.
