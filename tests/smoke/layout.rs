@@ -10,8 +10,16 @@ use std::{
 use bazaar_harness::project;
 use regex::Regex;
 
-const CRATES: [&str; 8] =
-    ["catalog", "client", "client/rust", "common/protocol", "common/server", "common/shop", "frontend", "order-raft"];
+const CRATES: [&str; 8] = [
+    "catalog",
+    "client/cli",
+    "client/rust",
+    "common/protocol",
+    "common/server",
+    "common/shop",
+    "frontend",
+    "order-raft",
+];
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());

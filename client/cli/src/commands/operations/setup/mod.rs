@@ -160,7 +160,7 @@ fn create(args: &SetupArgs) -> Result<()> {
         NewFile::public(certs.join(AUTHORITY), issuer.certificate_pem()?),
         NewFile::secret(operator.join(OPERATOR_FILE), operator_toml(args, &token.token)),
         NewFile::public(operator.join(TOKENS), token.entry),
-        NewFile::public(operator.join(STOCKS), include_str!("../../../../../config/stocks.toml").to_owned()),
+        NewFile::public(operator.join(STOCKS), include_str!("../../../../../../config/stocks.toml").to_owned()),
         NewFile::public(operator.join(CONFIG), cluster_toml(&args.hosts)),
     ];
     files::create_private_dir(&certs)?;

@@ -192,7 +192,7 @@ impl fmt::Display for Verb {
 mod tests {
     use super::*;
 
-    const CONFIG: &str = include_str!("../../../config/cluster.toml");
+    const CONFIG: &str = include_str!("../../../../config/cluster.toml");
 
     fn listener(process: Name, name: &str, address: &str) -> Listener {
         Listener { process, name: name.into(), address: address.parse().unwrap() }
