@@ -12,7 +12,7 @@ fn read(path: &str) -> Result<String> {
 
 /// The contents of all deployment files.
 fn all_files() -> Result<Vec<String>> {
-    let mut texts = vec![read("compose.yaml")?, read(".env")?, read("Dockerfile")?];
+    let mut texts = vec![read("compose.yaml")?, read("Dockerfile")?];
     for folder in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
         for entry in fs::read_dir(project().join("deploy").join(folder))? {
             let path = entry?.path();

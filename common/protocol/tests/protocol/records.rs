@@ -202,8 +202,8 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     let toml = "[[stock]]\nname = \"A#B\"\nprice = 1.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
     let expected = [
         "line 2: stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&, got \"A#B\"",
-        "line 3: price must be from 0 to 1000000000, with at most two decimals, got \"1.005\"",
-        "line 4: expected a whole number from 0 to 1000000000000000, got \"-1\"",
+        "line 3: price must look like 1234.50: digits, a point, and at most two decimals, got \"1.005\"",
+        "line 4: expected a whole number from 0 to 1000000000000000, in digits only, got \"-1\"",
         "line 5: price is missing",
         "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account",
     ];
@@ -211,8 +211,8 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";
     let expected = [
         "line 3: expected 4 values like in the header, got 3",
-        "line 4: expected a whole number from 1 to 1000000000000000, got \"0\"",
-        "line 5: price must be from 0 to 1000000000, with at most two decimals, got \"free\"",
+        "line 4: expected a whole number from 1 to 1000000000000000, in digits only, got \"0\"",
+        "line 5: price must look like 1234.50: digits, a point, and at most two decimals, got \"free\"",
         "line 6: the quantity of 7 exceeds max_quantity, which is 5",
         "line 7: stock A is already in line 2",
     ];
