@@ -195,17 +195,6 @@ build_for_tests() {
   export BAZAAR_TEST_PROGRAMS=$bin
 }
 
-# Installs and builds what a cluster with a network namespace per process needs, and the given binary.
-prepare_chaos() {
-  [ "$(id -u)" = 0 ] || fail "this script creates network namespaces; run it as root"
-  install_missing
-  local packages=()
-  type -P ip >/dev/null || packages+=(iproute2)
-  type -P nft >/dev/null || packages+=(nftables)
-  install_packages "${packages[@]+"${packages[@]}"}"
-  build "$1"
-}
-
 # Prints a sed program that moves the ports of config/cluster.toml to those from FIRST on.
 moved_ports() {
   local to=$1 port second=()

@@ -212,7 +212,6 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
         let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
-        // `trade_result` returns whether the trade was a repetition, and its result. A batch shows only the result.
         let answers: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());

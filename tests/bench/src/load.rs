@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bazaar_client::load::generator::{Client, Target, Traffic, Turn, measure, successful};
+use bazaar_client::load::generator::{Client, Sides, Target, Traffic, Turn, measure, successful};
 use bazaar_protocol::api::Data;
 use bazaar_server::security::tls::Connector;
 use bazaar_shop::StockName;
@@ -43,9 +43,9 @@ pub async fn run(target: &Target, load: Load, clients: u64, duration_s: u64) -> 
     let names = names.collect::<Result<Vec<_>, _>>()?;
     let take_turn = async |client: &mut Client<'_>| match load {
         Load::Market { stocks, trades_percent } => {
-            Traffic::Market { trades_percent }.take_turn(client, &names[..stocks]).await
+            Traffic::Market { trades_percent }.take_turn(client, &names[..stocks], Sides::OnlyBuys).await
         }
-        Load::Batches => Traffic::Batches { size: BATCH_TRADES }.take_turn(client, &names).await,
+        Load::Batches => Traffic::Batches { size: BATCH_TRADES }.take_turn(client, &names, Sides::OnlyBuys).await,
         Load::Sale(tickets) => buy_a_ticket(client, tickets).await,
     };
     let results = measure(target, clients, Duration::from_secs(duration_s), take_turn).await;

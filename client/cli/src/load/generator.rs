@@ -9,6 +9,7 @@
 
 use std::{
     cell::RefCell,
+    collections::HashSet,
     fmt::Write as _,
     time::{Duration, Instant},
 };
@@ -82,6 +83,8 @@ pub struct Client<'a> {
     target: &'a Target,
     /// `None` after the connection has broken, or the server has closed it.
     connection: Option<Connection>,
+    /// The stocks of which this client's last trade was a buy.
+    bought: HashSet<StockName>,
 }
 
 impl Client<'_> {
@@ -114,13 +117,21 @@ pub fn successful(response: Response<Bytes>) -> Result<Bytes> {
     Err(anyhow!("status {} {kind}", response.status().as_u16()))
 }
 
-/// What the clients send. Each request chooses its stocks at random, and buys or sells one unit.
+/// What the clients send. Each request chooses its stocks at random, and trades one unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Traffic {
     /// Single trades, and lookups for the rest of 100 percent.
     Market { trades_percent: u32 },
     /// Batches with this many trades.
     Batches { size: usize },
+}
+
+/// Whether the clients also sell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sides {
+    OnlyBuys,
+    /// Each client sells what it has bought at its next trade of that stock, so the quantities stay level.
+    Alternating,
 }
 
 /// What one turn of a client has achieved.
@@ -141,15 +152,17 @@ impl Turn {
 
 impl Traffic {
     /// Sends one request for some of the `stocks`, of which there must be at least one.
-    pub async fn take_turn(self, client: &mut Client<'_>, stocks: &[StockName]) -> Result<Turn> {
+    pub async fn take_turn(self, client: &mut Client<'_>, stocks: &[StockName], sides: Sides) -> Result<Turn> {
         let stock = || stocks.choose(&mut rand::rng()).expect("a load has stocks");
-        let trade = || {
-            let side = if rand::random() { Side::Buy } else { Side::Sell };
-            format!(r#""name":"{}","type":"{side}","quantity":1"#, stock())
+        let mut trade = || {
+            let name = stock();
+            let sells = sides == Sides::Alternating && !client.bought.insert(*name) && client.bought.remove(name);
+            format!(r#""name":"{name}","type":"{}","quantity":1"#, if sells { Side::Sell } else { Side::Buy })
         };
         match self {
             Self::Market { trades_percent } if rand::random_ratio(trades_percent, 100) => {
-                successful(client.post("/orders", format!("{{{}}}", trade())).await?)?;
+                let json = format!("{{{}}}", trade());
+                successful(client.post("/orders", json).await?)?;
                 Ok(Turn::WRITE)
             }
             Self::Market { .. } => {
@@ -220,7 +233,7 @@ pub async fn measure(
     take_turn: impl AsyncFn(&mut Client<'_>) -> Result<Turn>,
 ) -> Measurement {
     // A client that cannot connect tries again in its first turn, where the error is counted.
-    let connect = async |_| Client { target, connection: target.connect().await.ok() };
+    let connect = async |_| Client { target, connection: target.connect().await.ok(), bought: HashSet::new() };
     let clients: Vec<Client<'_>> = (0..clients).map(connect).collect::<FuturesUnordered<_>>().collect().await;
     let results = RefCell::new(Measurement::default());
     let start = Instant::now();

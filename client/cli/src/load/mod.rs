@@ -11,7 +11,7 @@
 //! Both kinds keep histograms from [`latency`], and [`table`] prints the results. [`record`] saves acknowledged orders in
 //! a file, so that `bazaar check` can look for them later.
 //!
-//! # Invariants
+//! # Invariants of the traders
 //!
 //! - A client has at most one request in flight. A correct cluster therefore never shows a trader an older version of a
 //!   stock than that trader has already seen. An older version counts as a *stale read*.

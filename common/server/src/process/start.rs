@@ -21,7 +21,11 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
+};
 
 use crate::{
     process::{
@@ -109,7 +113,7 @@ impl CommonArgs {
 
     /// Sets up logging with the chosen filter and format, and starts the thread that writes the lines.
     fn start_logs(&self) -> Result<()> {
-        let filter: Targets = self.log.parse().with_context(|| format!("invalid log filter '{}'", self.log))?;
+        let filter = parse_log_filter(&self.log)?;
         let logs = tracing_subscriber::fmt::layer()
             .with_writer(|| &LOGS)
             // Do not let the logger report its own errors. It would write them directly to standard error, which can
@@ -127,6 +131,21 @@ impl CommonArgs {
         }
         LOGS.start().context("cannot start the thread that writes the log")
     }
+}
+
+/// Parses a filter such as `info,openraft=error`. The library's own parser would take a misspelt level for the name of a
+/// module, and silently log nothing.
+fn parse_log_filter(text: &str) -> Result<Targets> {
+    let add = |filter: Targets, part: &str| {
+        let level = |text: &str| Some(text).filter(|text| !text.is_empty())?.parse::<LevelFilter>().ok();
+        match part.trim().split_once('=') {
+            Some((module, text)) => Some(filter.with_target(module, level(text)?)),
+            None => Some(filter.with_default(level(part.trim())?)),
+        }
+    };
+    let form =
+        "use a level and exceptions, such as info,openraft=error; the levels are off, error, warn, info, debug, trace";
+    text.split(',').try_fold(Targets::new(), add).with_context(|| format!("invalid log filter '{text}'; {form}"))
 }
 
 /// Reads and parses the cluster's configuration file. Errors name the file.
@@ -290,4 +309,21 @@ fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
         shutdown.cancel();
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_filter_that_would_silence_the_log_by_mistake_is_refused() {
+        let filter = parse_log_filter("info, openraft=error").unwrap();
+        assert_eq!(
+            ["bazaar", "openraft::core"].map(|module| filter.would_enable(module, &tracing::Level::INFO)),
+            [true, false]
+        );
+        for wrong in ["", "degub", "info,", "info,openraft=", "info,openraft=bogus"] {
+            assert!(parse_log_filter(wrong).unwrap_err().to_string().contains("the levels are"), "{wrong}");
+        }
+    }
 }

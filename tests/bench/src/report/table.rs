@@ -97,13 +97,13 @@ mod tests {
             postgres_over_http: Some(point("http", 50.0).into()),
             ..point("fast", 300.0)
         });
-        document.failures.push("soak: disk full".into());
+        document.failures.push("batches: disk full".into());
         let text = show(&document).split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
             "51.0 NOISY 6.00 3.00 theirs",
             "ROW P50 P99 fast 90.0 400.0",
             "ROW LEADER CLIENT fast 30.0 10.0",
-            "FAILED: soak: disk full",
+            "FAILED: batches: disk full",
         ] {
             assert!(text.contains(expected), "'{expected}' is missing: {text}");
         }

@@ -48,7 +48,7 @@ pub enum LinkFault {
     Flapping(Duration),
 }
 
-/// The faults that chaos and the link matrix share.
+/// The faults that chaos uses.
 impl LinkFault {
     pub const DELAYED: Self = Self::Delayed(Duration::from_millis(150));
     /// Far less than the load needs.

@@ -16,7 +16,7 @@ use super::stocks::{Policy, StockArgs};
 use crate::{
     context::Context,
     load::{
-        generator::{Client, Target, Traffic, measure},
+        generator::{Client, Sides, Target, Traffic, measure},
         latency::{LatencySummary, ms},
         stats::Errors,
         table::{ResultRow, results_table},
@@ -108,7 +108,6 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     open_files::raise_limit(args.connections)?;
     let policy = if args.kind == Kind::Lookup { Policy::ReadOnly } else { Policy::OwnOrAsk };
     let bench = async |stocks| terminal::interruptible(warm_up_and_measure(context, &args, stocks)).await;
-    // There is no second frontend (`None`), and the first request is not retried (`Duration::ZERO`).
     let report = args.stocks.run(context, policy.into(), bench).await?;
     context.printer.print(&report);
     ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
@@ -128,7 +127,7 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
         Kind::Mixed => Traffic::Market { trades_percent: 33 },
         Kind::Batch => Traffic::Batches { size: args.batch_size },
     };
-    let take_turn = async |client: &mut Client<'_>| traffic.take_turn(client, &stocks).await;
+    let take_turn = async |client: &mut Client<'_>| traffic.take_turn(client, &stocks, Sides::Alternating).await;
     let progress = terminal::live_line(context.printer.format);
     progress.set_message("warming up");
     measure(&target, args.connections, Duration::from_secs(args.warm_up_s), &take_turn).await;
