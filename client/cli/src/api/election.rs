@@ -31,7 +31,7 @@ pub enum Aftermath {
         left: usize,
         voters: usize,
     },
-    /// A majority is left, but had no leader after [`ELECTION_TIMEOUT`].
+    /// A majority is left, but had no leader after `ELECTION_TIMEOUT`.
     NoLeader,
 }
 

@@ -3,6 +3,7 @@
 use bazaar_shop::{
     Cents, Outcome, Quantity, Rejection, Sellers,
     Side::{Buy, Sell},
+    Trade,
     limits::{BASKET_LINES_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
     operation::{Actor, BasketAction, ReturnedLine, Update},
 };
@@ -113,4 +114,15 @@ fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
     assert_eq!(shop.give_back(1, 1), Err(Rejection::OtherToken));
     shop.token = "till";
     shop.give_back(1, 1).unwrap();
+}
+
+#[test]
+fn accounts_and_keys_do_not_share_rows() {
+    let mut shop = Shop::new();
+    shop.trade(Buy, 1).unwrap();
+    shop.run(Trade { account: "an".parse().ok(), ..trade("of another account", "A", Buy, 2) }.into()).unwrap();
+    let key = shop.key();
+    shop.basket(&[("C", Buy, 1)], None).unwrap();
+    shop.basket(&[("A", Buy, 500)], None).unwrap();
+    assert_eq!((shop.units(), shop.rejected_lines(&key)), ((97, 0, 1), vec![(0, Rejection::StockNotFound)]));
 }

@@ -4,12 +4,13 @@ use bazaar_shop::{
     Cents, ListingChange, Operation, Outcome, Rejection,
     Side::{self, Buy, Sell},
     Timestamp,
-    apply::holds::Hold,
+    apply::{Store, decide_without_log, holds::Hold, rows},
     basket::BasketState,
     filter::OpenHolds,
-    limits::{BASKET_LINES_MAX, HOLDS_MAX},
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLDS_MAX},
     operation::{Actor, BasketAction, BasketRequest, Line, QuantityChange, Update},
     order::Decision,
+    values::Total,
 };
 
 use crate::shop::{CONFIRM, Shop, YEAR_MS, key, trade};
@@ -112,7 +113,7 @@ fn a_line_without_a_price_never_inherits_that_of_a_gift() {
 fn a_confirmation_with_a_total_succeeds_only_for_that_total() {
     let mut shop = Shop::new();
     let id = shop.hold(1);
-    let paid = |cents| BasketAction::Confirm { total: Some(bazaar_shop::values::Total(cents)) };
+    let paid = |cents| BasketAction::Confirm { total: Some(Total(cents)) };
     change_lines(&mut shop, id, &[line(5)]).unwrap();
     assert_eq!((shop.settle(id, paid(1_599)), shop.units()), (Err(Rejection::BasketChanged), (95, 5, 0)));
     assert_eq!([shop.settle(id, paid(7_995)), shop.settle(id, paid(7_995))], [Ok(Outcome::Basket { id }); 2]);
@@ -227,4 +228,35 @@ fn open_holds_are_listed_by_token_or_by_account() {
     assert_eq!(ids(OpenHolds { token: Some("till".into()), ..all() }), [first, third]);
     assert_eq!(ids(OpenHolds { account: "ann".parse().ok().into(), after: first, ..all() }), [third, other]);
     assert!(ids(OpenHolds { account: "bob".parse().ok().into(), ..all() }).is_empty());
+}
+
+#[test]
+fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
+    let mut shop = Shop::new();
+    let [large, small, confirmed, cancelled] = [30, 5, 1, 1].map(|units| shop.hold(units));
+    shop.settle(confirmed, CONFIRM).unwrap();
+    shop.settle(cancelled, BasketAction::Cancel).unwrap();
+    let count = QuantityChange::Count { on_hand: 5, since: None };
+    shop.update(Update { quantity: Some(count), ..Update::default() }).unwrap();
+    let paid = |cents| BasketAction::Confirm { total: Some(Total(cents)) };
+    let repeated = |id| Some(Decision::Basket(Box::new(shop.read(id))));
+    for (id, action, expected) in [
+        (small, paid(5 * 1_599), None),
+        (small, paid(1), Some(Decision::NoSpace)),
+        (large, CONFIRM, Some(Decision::NoSpace)),
+        (large, BasketAction::Cancel, None),
+        (confirmed, CONFIRM, repeated(confirmed)),
+        (confirmed, BasketAction::Cancel, Some(Decision::NoSpace)),
+        (cancelled, BasketAction::Cancel, repeated(cancelled)),
+    ] {
+        let request = BasketRequest { key: shop.key(), id, action, actor: Actor::Token, lines: None };
+        assert_eq!(decide_without_log(&shop.memory.state, &request, Some(shop.read(id))), expected, "{request:?}");
+    }
+}
+
+#[test]
+fn a_basket_of_the_usual_size_needs_no_row_for_its_size() {
+    let mut shop = Shop::new();
+    shop.basket(&[("A", Buy, 1); BASKET_LINES_USUAL as usize], Some(10)).unwrap();
+    assert_eq!(shop.memory.store.row::<u16>(&rows::numbered(rows::LINE_COUNT, 1)).unwrap(), None);
 }

@@ -1,5 +1,6 @@
 mod balances;
 mod baskets;
+mod events;
 mod hashes;
 mod holds;
 mod keys;

@@ -2,10 +2,7 @@
 
 use Side::Buy;
 use bazaar_protocol::query::FoundEvents;
-use bazaar_shop::{
-    feed::Progress,
-    operation::{Actor, NewBasket, Return},
-};
+use bazaar_shop::feed::Progress;
 
 use super::{shop::Shop, *};
 
@@ -90,35 +87,4 @@ fn a_page_leaves_out_the_events_that_are_applied_during_the_read() {
     let find = |query| numbers(&feed::find(&db, &shop.state.index, &query, end).unwrap());
     assert_eq!(find(all()), [1, 2, 3, 4, 5, 6]);
     assert_eq!(find(FindEvents { name: Some(name("A")), ..all() }), [1, 3, 5, 6]);
-}
-
-#[test]
-fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
-    let shop = Shop::new();
-    let account = "ann".parse().ok();
-    let reference = Reference::new("cart 17").ok();
-    let hold = NewBasket {
-        key: shop.key(),
-        lines: vec![trade("k", "A", Buy, 2).line()],
-        account: account.clone(),
-        is_account_implied: false,
-        reference: reference.clone(),
-        hold_seconds: Some(10),
-    };
-    shop.run(Operation::Basket(hold)).unwrap();
-    shop.settle(1, CONFIRM).unwrap();
-    let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: Actor::Token };
-    shop.run(Operation::Return(refund)).unwrap();
-
-    let events = query(&shop.state, FindEvents { after: 2, ..all() }).0.events;
-    let [Event::Other(made), Event::Order(bought), Event::Other(confirmed), Event::Order(returned)] = &events[..]
-    else {
-        panic!("{events:?}")
-    };
-    for event in [made, confirmed] {
-        assert_eq!((&event.account, &event.reference), (&account, &reference));
-        assert_eq!((event.basket, event.expires), (Some(1), shop.read(1).expires));
-    }
-    assert_eq!((&bought.account, &bought.reference, bought.basket), (&account, &reference, Some(1)));
-    assert_eq!((&returned.account, &returned.reference, returned.restock), (&account, &reference, false));
 }

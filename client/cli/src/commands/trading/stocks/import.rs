@@ -52,7 +52,7 @@ Examples:
 
 A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are
 optional. Other columns are ignored, and named; '--column max_quantity=' ignores an optional one.
-Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
+Prices must look like 1234.50, and are never rounded. The whole file is checked before
 anything changes. If adding is interrupted, run the command again: it continues.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
