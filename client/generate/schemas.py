@@ -28,7 +28,19 @@ events = {
     "HoldEvent": event(of_holds, ["basket", "expires"], ["order", "stock"]),
     "StockEvent": event(["stock_changed"], ["stock"], ["order", "basket", "expires"]),
 }
+# This member makes a type checker ask for a default case. With any string as its `type`, a comparison such as
+# `type == "order"` would no longer tell the checker which fields an event has.
+events["LaterEvent"] = {
+    **event(["(a later type)"], [], ["order", "stock", "basket", "expires"]),
+    "description": "An event that a later server has added. Its `type` is a name that this package does not know.",
+}
 define_union("Event", events)
+
+# A later server may add values to these.
+for name in ["ErrorKind", "EventType", "BasketState"]:
+    known = schemas[name]
+    values = {"type": "string", "enum": known["enum"]}
+    schemas[name] = {"description": known["description"], "anyOf": [values, {"type": "string", "x-later": True}]}
 
 actions = schemas["StockChangeBody"]["oneOf"]
 define_union(

@@ -1,5 +1,8 @@
-"""A pretended payment provider. Like a real one, it has its own records and makes one payment for each key. It charges
-only when the customer pays, and then sends the shop a notice, again and again until the shop acknowledges it."""
+"""A pretended payment provider. Like a real one, it has its own records and makes one payment for each key. After each
+change of a payment it sends the shop a notice, again and again until the shop acknowledges it.
+
+The checkout needs `Payment`, `create_payment` and `refund`. Replace them with calls of your provider.
+"""
 
 import json
 import logging
@@ -9,16 +12,14 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
-from decimal import Decimal
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-SCHEMA = [
-    """CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, key TEXT UNIQUE, amount TEXT, metadata TEXT,
-        status TEXT DEFAULT 'open', notice_due REAL, notice_pause REAL DEFAULT 1)""",
-    "CREATE VIEW IF NOT EXISTS charges AS SELECT id, amount FROM payments WHERE status = 'paid'",
-    "CREATE TABLE IF NOT EXISTS refunds (id TEXT PRIMARY KEY, amount TEXT)",
-]
+# The status is 'open' until the customer pays. A declined card does not close the page, so 'declined' is open too.
+SCHEMA = """CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, key TEXT UNIQUE, cents INTEGER, metadata TEXT,
+    closes REAL, status TEXT DEFAULT 'open', notice_due REAL, notice_pause REAL DEFAULT 1)"""
+file = Path("payments.sqlite")
 
 
 def run_sql(file: Path, sql: str, *values: object) -> list[Any]:
@@ -30,47 +31,54 @@ def run_sql(file: Path, sql: str, *values: object) -> list[Any]:
 @dataclass(frozen=True)
 class Payment:
     id: str
-    amount: Decimal
+    cents: int
     metadata: dict[str, str]
-    status: str  # "open" until the customer pays, and then "paid" or "failed".
-    refunded: bool
+    closes: float  # In seconds since 1970.
+    status: str  # "open", "declined", "paid" or "refunded".
+
+    @property
+    def paid(self) -> bool:
+        return self.status == "paid"
 
 
-class Payments:
-    def __init__(self, file: Path):
-        self.file = file
-        for statement in SCHEMA:
-            run_sql(file, statement)
+def create_payment(key: str, cents: int, metadata: dict[str, str], closes: datetime) -> str:
+    """Makes one payment for each key, and charges nothing. Returns its page, which here is just its id."""
+    run_sql(file, SCHEMA)
+    sql = "INSERT OR IGNORE INTO payments (id, key, cents, metadata, closes) VALUES (?, ?, ?, ?, ?)"
+    run_sql(file, sql, f"pay_{secrets.token_hex(32)}", key, cents, json.dumps(metadata), closes.timestamp())
+    return str(run_sql(file, "SELECT id FROM payments WHERE key = ?", key)[0][0])
 
-    def create(self, key: str, amount: Decimal, metadata: dict[str, str]) -> str:
-        """Returns the id of the payment that the first call with this key has made. It charges nothing."""
-        sql = "INSERT OR IGNORE INTO payments (id, key, amount, metadata) VALUES (?, ?, ?, ?)"
-        run_sql(self.file, sql, f"pay_{secrets.token_hex(32)}", key, str(amount), json.dumps(metadata))
-        return str(run_sql(self.file, "SELECT id FROM payments WHERE key = ?", key)[0][0])
 
-    def get(self, id: str) -> Payment:
-        sql = "SELECT amount, metadata, status, id IN (SELECT id FROM refunds) FROM payments WHERE id = ?"
-        [(amount, metadata, status, refunded)] = run_sql(self.file, sql, id)
-        return Payment(id, Decimal(amount), json.loads(metadata), status, bool(refunded))
+def refund(payment: Payment) -> None:
+    """Pays back the whole payment, once."""
+    sql = "UPDATE payments SET status = 'refunded', notice_due = ? WHERE id = ? AND status = 'paid'"
+    run_sql(file, sql, time.time(), payment.id)
 
-    def pay(self, id: str, card: str, delay_seconds: float = 0) -> None:
-        """What the customer does in the provider's form. The notice follows after the delay."""
-        sql = "UPDATE payments SET status = ?, notice_due = ? WHERE id = ? AND status = 'open'"
-        run_sql(self.file, sql, "failed" if card == "declined" else "paid", time.time() + delay_seconds, id)
 
-    def refund(self, id: str) -> None:
-        """Pays back the whole payment, once."""
-        run_sql(self.file, "INSERT OR IGNORE INTO refunds SELECT id, amount FROM charges WHERE id = ?", id)
+def get(id: str) -> Payment:
+    sql = "SELECT cents, metadata, closes, status FROM payments WHERE id = ?"
+    [(cents, metadata, closes, status)] = run_sql(file, sql, id)
+    return Payment(id, cents, json.loads(metadata), closes, status)
 
-    def notify(self, receiver: Callable[[Payment], None], only: str | None = None) -> None:
-        """Delivers the notices that are due, or only that of one payment. A receiver acknowledges by returning."""
-        sql = "SELECT id FROM payments WHERE notice_due <= ? AND id = coalesce(?, id)"
-        for (id,) in run_sql(self.file, sql, time.time(), only):
-            try:
-                receiver(self.get(id))
-            except Exception as error:
-                logging.warning("the notice of %s must wait: %r", id, error)
-                later = "UPDATE payments SET notice_due = ? + notice_pause, notice_pause = 2 * notice_pause"
-                run_sql(self.file, f"{later} WHERE id = ?", time.time(), id)
-            else:
-                run_sql(self.file, "UPDATE payments SET notice_due = NULL WHERE id = ?", id)
+
+def pay(id: str, card: str = "good", delay_seconds: float = 0) -> None:
+    """What the customer does on the provider's page, while that is open. The notice follows after the delay."""
+    sql = "UPDATE payments SET status = ?, notice_due = ? WHERE id = ? AND status IN ('open', 'declined') AND closes > ?"
+    run_sql(file, sql, "declined" if card == "declined" else "paid", time.time() + delay_seconds, id, time.time())
+
+
+def notify(receiver: Callable[[Payment], object], only: str | None = None) -> None:
+    """Delivers the notices that are due, or only that of one payment. A receiver acknowledges by returning."""
+    run_sql(file, SCHEMA)
+    sql = "SELECT id FROM payments WHERE notice_due <= ? AND id = coalesce(?, id)"
+    for (id,) in run_sql(file, sql, time.time(), only):
+        payment = get(id)
+        try:
+            receiver(payment)
+        except Exception as error:
+            logging.warning("the notice of %s must wait: %r", id, error)
+            later = "UPDATE payments SET notice_due = ? + notice_pause, notice_pause = 2 * notice_pause"
+            run_sql(file, f"{later} WHERE id = ?", time.time(), id)
+        else:
+            # A change in the meantime has a notice of its own.
+            run_sql(file, "UPDATE payments SET notice_due = NULL WHERE id = ? AND status = ?", id, payment.status)

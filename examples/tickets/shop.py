@@ -1,4 +1,4 @@
-"""A ticket shop. This file has its pages and its worker; checkout.py has what happens to tickets and money."""
+"""A ticket shop. This file has its pages and its worker; checkout.py has what happens to goods and money."""
 
 import argparse
 import hashlib
@@ -7,19 +7,20 @@ import os
 import secrets
 import threading
 import time
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 from flask import Flask, abort, make_response, redirect, render_template, request
 from werkzeug import Response
 from werkzeug.serving import make_server
 
-from checkout import SHIPPING, STOCK, Checkout
-from payments import Payments
+import checkout
+import payments
+from purchases import STOCK, Purchases
 from stock_bazaar import Bazaar, BazaarError, Rejected
 
 QUANTITIES = (1, 2)
-CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Bank that pays too late"}
+CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Bank that reports too late"}
 
 
 def account_of(cookie: str) -> str:
@@ -27,25 +28,27 @@ def account_of(cookie: str) -> str:
     return hashlib.sha256(cookie.encode()).hexdigest()[:32]
 
 
-def create_app(checkout: Checkout) -> Flask:
+def create_app(purchases: Purchases) -> Flask:
     app = Flask(__name__)
 
     @app.get("/")
     def page() -> Response:
         cookie = request.cookies.get("visitor") or secrets.token_urlsafe()
         try:
-            stock, purchases = checkout.bazaar.get_stock(STOCK, timeout=3), checkout.purchases(account_of(cookie))
+            stock, own = checkout.bazaar.get_stock(STOCK, timeout=3), purchases.of(account_of(cookie))
         except BazaarError as error:
             logging.warning("cannot read the stock or the baskets: %s", error)
-            stock, purchases = None, []
+            stock, own = None, []
         # The form has the id of the next attempt, so a double click reserves once.
         html = render_template(
             "shop.html",
             stock=stock,
-            purchases=purchases,
+            purchases=own,
+            unpaid=next((purchase for purchase in own if purchase.state == "held"), None),
             attempt=secrets.token_hex(12),
-            seconds_until=lambda deadline: int(datetime.fromisoformat(deadline).timestamp() - time.time()),
-            shipping=SHIPPING,
+            seconds_until=lambda deadline: int(deadline - time.time()),
+            dollars=lambda cents: f"${cents // 100}.{cents % 100:02}",
+            shipping=checkout.SHIPPING_CENTS,
             quantities=QUANTITIES,
             cards=CARDS,
         )
@@ -61,16 +64,16 @@ def create_app(checkout: Checkout) -> Flask:
             abort(404)
         quantity, card = request.form.get("quantity", 0, type=int), request.form.get("card", "")
         if action == "reserve" and quantity in QUANTITIES:
-            checkout.start_purchase(attempt, account, quantity)
+            purchases.reserve(attempt, account, quantity, request.form.get("replaces", ""))
             return redirect("/", 303)
-        purchase = next((own for own in checkout.purchases(account) if own.attempt == attempt), None) or abort(404)
+        purchase = next((own for own in purchases.of(account) if own.attempt == attempt), None) or abort(404)
         if action == "pay" and card in CARDS:
             # A real provider serves this form itself, and then sends the customer back to the shop. The shop looks for
             # the result at once, so that the customer need not wait for the worker.
-            checkout.payments.pay(purchase.payment.id, card, checkout.hold_seconds + 1 if card == "slow" else 0)
-            checkout.payments.notify(checkout.finish_purchase, only=purchase.payment.id)
+            payments.pay(purchase.payment.id, card, checkout.HOLD_SECONDS + 1 if card == "slow" else 0)
+            payments.notify(purchases.receive, only=purchase.payment.id)
         elif action == "refund":
-            checkout.ask_for_refund(purchase)
+            purchases.ask_for_refund(purchase)
         else:
             abort(400)
         return redirect("/", 303)
@@ -88,10 +91,10 @@ def create_app(checkout: Checkout) -> Flask:
     return app
 
 
-def keep_working(checkout: Checkout) -> None:
+def keep_working(purchases: Purchases) -> None:
     while True:
         try:
-            checkout.work()
+            purchases.work()
         except Exception:
             logging.exception("the worker has failed; trying again")
         time.sleep(1)
@@ -109,13 +112,16 @@ def main() -> None:
     if not 1 <= args.hold_seconds <= 604_800:
         parser.error("--hold-seconds: expected 1 to 604800")
     args.data.mkdir(parents=True, exist_ok=True)
-    bazaar = Bazaar(*args.url, token=os.getenv("BAZAAR_TOKEN"), authority=os.getenv("BAZAAR_CA"), retry_seconds=5)
-    checkout = Checkout(bazaar, Payments(args.data / "payments.sqlite"), args.data / "shop.sqlite", args.hold_seconds)
+    token, authority = os.getenv("BAZAAR_TOKEN"), os.getenv("BAZAAR_CA")
+    checkout.bazaar = Bazaar(*args.url, token=token, authority=authority, retry_seconds=5)
+    checkout.HOLD_SECONDS = args.hold_seconds
+    payments.file = args.data / "payments.sqlite"
+    purchases = Purchases(args.data / "shop.sqlite")
     if args.only == "worker":
-        return keep_working(checkout)
+        return keep_working(purchases)
     if args.only != "web":
-        threading.Thread(target=keep_working, args=[checkout], daemon=True).start()
-    server = make_server("127.0.0.1", args.port, create_app(checkout), threaded=True)
+        threading.Thread(target=keep_working, args=[purchases], daemon=True).start()
+    server = make_server("127.0.0.1", args.port, create_app(purchases), threaded=True)
     print(f"open http://127.0.0.1:{server.port}/", flush=True)
     server.serve_forever()
 

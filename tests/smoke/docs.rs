@@ -62,6 +62,27 @@ fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
     Ok(())
 }
 
+/// The tests kill the example at every line. That says something about the guide only if both have the same code.
+#[test]
+fn the_checkout_of_the_shop_guide_is_that_of_the_example() -> Result<()> {
+    let guide = fs::read_to_string(project().join("docs/guides/shop.md"))?;
+    let code = fs::read_to_string(project().join("examples/tickets/checkout.py"))?;
+    ensure!(guide.contains(&format!("```python\n{code}```")), "the checkout in shop.md differs from checkout.py");
+    Ok(())
+}
+
+/// A registry shows the README of a package without the other files of the repository.
+#[test]
+fn the_readmes_of_the_packages_have_no_relative_links() -> Result<()> {
+    let relative = Regex::new(r"\]\([^):]*\)")?;
+    for language in ["python", "rust", "typescript"] {
+        let readme = fs::read_to_string(project().join("client").join(language).join("README.md"))?;
+        let link = relative.find(&readme).map(|found| found.as_str());
+        ensure!(link.is_none(), "the README for {language} has the relative link {link:?}");
+    }
+    Ok(())
+}
+
 /// By default, zsh passes a pasted `#` to the command, or runs it as one.
 #[test]
 fn no_block_of_commands_has_a_comment() -> Result<()> {

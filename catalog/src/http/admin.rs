@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::{extract::State, http::HeaderMap, response::Response};
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind,
-    api::listings::{LISTING_ERRORS, Leader},
     api::{
         Data,
-        admin::{ListingReceipt, ListingRequest},
+        admin::ListingReceipt,
+        listings::{LISTING_ERRORS, Leader, ListingRequest},
     },
 };
 use bazaar_server::{

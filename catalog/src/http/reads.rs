@@ -10,11 +10,9 @@ use axum::{
 use bazaar_protocol::{
     ClusterNumber, ErrorKind, LogPosition,
     api::{
-        Consistency, Data, LookupQuery, StockView,
-        schemas::stock_example,
-        stock_list::{StockList, StockPageQuery},
+        Consistency, Data, LookupQuery, StockList, StockView, headers, schemas::stock_example,
+        stock_list::StockPageQuery,
     },
-    internal::headers,
 };
 use bazaar_server::{
     ApiFailure, JsonResponse, Query,

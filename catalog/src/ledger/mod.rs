@@ -57,7 +57,7 @@ use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use bazaar_protocol::{
     LogPosition, MonotonicTime,
-    api::stock_list::{StockList, StockPage},
+    api::{StockList, stock_list::StockPage},
     config::LeaseConfig,
     internal::{
         Announcement, AwaitedReading, Fetch, InvalidatedStocks, LeaseGrant, PREFETCHES_MAX, PublishReply, Wait,

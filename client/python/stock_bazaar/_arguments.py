@@ -1,6 +1,7 @@
 """Checks the arguments of a call, and converts them for its request."""
 
 import json
+import re
 from collections.abc import Mapping
 from decimal import Decimal
 from enum import Enum
@@ -21,15 +22,22 @@ NEW_KEY: Any = Default.NEW_KEY
 ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
 ANY_VERSION: Any = Default.ANY_VERSION
 
+MONEY_FIELDS = ("price", "limit_price", "total")
 
-def encode(value: object) -> str:
+
+def encode(value: object, field: str = "") -> str:
     """The module json cannot write a Decimal, and a float would round large totals."""
+    # Money is a string after a program has stored it as JSON.
+    if field in MONEY_FIELDS and isinstance(value, str):
+        if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
+            raise ValueError(f'{field}: expected an amount such as "15.99", got {value!r}')
+        value = Decimal(value)
     if isinstance(value, Decimal):
         if not value.is_finite() or value != round(value, 2):
             raise ValueError(f"expected an amount with at most two decimals, got {value!r}")
         return f"{value:.2f}"
     if isinstance(value, Mapping):
-        return "{" + ",".join(f"{json.dumps(name)}:{encode(item)}" for name, item in value.items()) + "}"
+        return "{" + ",".join(f"{json.dumps(name)}:{encode(item, name)}" for name, item in value.items()) + "}"
     if isinstance(value, (list, tuple)):
         return "[" + ",".join(map(encode, value)) + "]"
     return json.dumps(value, allow_nan=False)

@@ -22,7 +22,7 @@ from typing import Any, Generic, Literal
 
 import httpx
 
-from ._connections import IDLE_CONNECTIONS_MAX, Client, Frontend
+from ._connections import CALLS_IN_FLIGHT_MAX, Client, Frontend, Slots
 from .errors import BazaarError, FeedReset, Rejected, UnknownOutcome
 from .response import ResponseInfo
 from .types import ApiError
@@ -97,6 +97,7 @@ class Session(Generic[Client]):
         self.preferred: Frontend[Client] = self.frontends[0]
         self.authorization = token and f"Bearer {token.strip()}"
         self.retry_seconds = retry_seconds
+        self.slots = Slots()
         self.is_closed = False
         # httpx imports most of its code for its first client. During a call, that would stall the event loop.
         self.preferred.new_connection()
@@ -138,6 +139,14 @@ class Call(Generic[Client]):
     @property
     def is_over(self) -> bool:
         return self.has_succeeded or (self.request.is_stream and self.session.is_closed)
+
+    def seconds_left(self) -> float | None:
+        """None if the call has no timeout."""
+        return None if self.deadline == math.inf else max(self.deadline - time.monotonic(), 0)
+
+    def no_slot_error(self) -> BazaarError:
+        reason = f"the timeout is over, and {CALLS_IN_FLIGHT_MAX} other calls are still in flight"
+        return self._error(Failure(reason, "time", False))
 
     @contextmanager
     def keeping_key(self) -> Iterator[None]:
@@ -190,7 +199,7 @@ class Call(Generic[Client]):
 
     def keep_connection(self, client: Client, idle: list[Client]) -> bool:
         """Puts a connection back for later calls. If this returns False, the caller closes it."""
-        is_kept = self.has_succeeded and not self.session.is_closed and len(idle) < IDLE_CONNECTIONS_MAX
+        is_kept = self.has_succeeded and not self.session.is_closed
         if is_kept:
             idle.append(client)
         return is_kept
@@ -297,7 +306,7 @@ class Call(Generic[Client]):
 
     def _error(self, failure: Failure) -> BazaarError:
         key, error, info = self.request.key, failure.error, ResponseInfo(self.id, failure.headers)
-        reason = failure.reason if error else f"{self.frontend.url}: {failure.reason}"
+        reason = f"{self.frontend.url}: {failure.reason}"
         # A reused key is a mistake of the caller, whose other request may well have succeeded.
         if key is None or (error and error["kind"] == "key_reused"):
             return BazaarError(reason, info, error)
@@ -322,7 +331,12 @@ def _response_failure(response: httpx.Response, body: bytes) -> Failure:
 
 
 def _connection_failure(error: Exception, frontend: Frontend[Any]) -> Failure:
-    reason = f"{type(error).__name__}: {error}"
+    cause = _system_error(error)
+    # With asyncio, the library's message is often empty or vague, such as "All connection attempts failed".
+    if isinstance(cause, ConnectionError) and cause.errno:
+        reason = f"{type(error).__name__}: {os.strerror(cause.errno)}"
+    else:
+        reason = f"{type(error).__name__}: {str(error) or 'no response'}"
     if isinstance(error, httpx.LocalProtocolError):
         # Its message would quote the header.
         return Failure("a header has invalid characters", "nothing", False)
@@ -330,15 +344,20 @@ def _connection_failure(error: Exception, frontend: Frontend[Any]) -> Failure:
         return Failure(reason, "another frontend" if str(error).startswith("4") else "time", False)
     if not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout)):
         return Failure(reason, "time", True)
-    cause: BaseException | None = error
-    while cause and not isinstance(cause, OSError):
-        cause = cause.__cause__ or cause.__context__
     if type(cause) in (ssl.SSLError, ssl.SSLCertVerificationError) and "EOF" not in str(cause):
         return Failure(f"{reason}; check the URL and the authority", "another frontend", False)
     # A name that has worked can vanish for a moment, for example while its container restarts.
     if isinstance(cause, socket.gaierror) and cause.errno != socket.EAI_AGAIN and not frontend.has_responded:
         return Failure(f"{reason}; check the URL", "another frontend", False)
     return Failure(reason, "time", False)
+
+
+def _system_error(error: BaseException | None) -> BaseException | None:
+    """Finds the error of the operating system or of TLS that the libraries have wrapped."""
+    while error and not (isinstance(error, OSError) and error.errno):
+        # There is a group if a name has several addresses.
+        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
+    return error
 
 
 def _parse(text: str | bytes) -> Any:

@@ -1,21 +1,52 @@
 """Connections to the frontends, by the same rules as those of the command `bazaar`."""
 
+import asyncio
 import ipaddress
 import os
 import socket
 import ssl
 from contextlib import suppress
+from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
 import httpx
 
-IDLE_CONNECTIONS_MAX = 64
+CALLS_IN_FLIGHT_MAX = 64
 
 Client = TypeVar("Client", httpx.Client, httpx.AsyncClient)
 
 
+class Slots:
+    """Limits the calls in flight. Each has a connection, so without a limit they could use up the program's files.
+
+    Each process and each event loop has its own slots. A forked process would otherwise wait for its parent's calls.
+    """
+
+    def __init__(self) -> None:
+        self._of_processes: dict[int, SimpleQueue[None]] = {}
+        self._of_loops: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Slots, ()
+
+    def of_process(self) -> SimpleQueue[None]:
+        """The queue has an item for each free slot. Unlike a semaphore, it is safe in a signal handler."""
+        if os.getpid() not in self._of_processes:
+            free: SimpleQueue[None] = SimpleQueue()
+            for _ in range(CALLS_IN_FLIGHT_MAX):
+                free.put(None)
+            self._of_processes.setdefault(os.getpid(), free)
+        return self._of_processes[os.getpid()]
+
+    def of_loop(self) -> asyncio.Semaphore:
+        for loop in list(self._of_loops):
+            if loop.is_closed():
+                self._of_loops.pop(loop, None)
+        return self._of_loops.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(CALLS_IN_FLIGHT_MAX))
+
+
 class Frontend(Generic[Client]):
-    """Lends each request a connection of its own, so calls never wait for each other, or for open streams.
+    """Lends each request a connection of its own, so calls never wait for open streams.
 
     A connection is a client of httpx. Making one is cheap, because the certificates are loaded only once, here.
     """

@@ -21,6 +21,9 @@ class AsyncBazaar:
     `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
     The token goes to other machines only with TLS, unless you set `token_over_http`.
 
+    At most 64 calls are in flight. Further calls wait, and that counts towards their `timeout` and `retry_seconds`.
+    Streams do not count.
+
     These arguments mean the same in all methods:
 
     - `key`: a change happens at most once for it. Pass a key that you have saved if your program may repeat the call,

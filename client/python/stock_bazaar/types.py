@@ -10,68 +10,74 @@ from typing_extensions import TypedDict
 AccountId: TypeAlias = str
 
 
-BasketState: TypeAlias = Literal["held", "confirmed", "cancelled", "expired"]
+BasketState: TypeAlias = Literal["held", "confirmed", "cancelled", "expired"] | str
 
 
-ErrorKind: TypeAlias = Literal[
-    "invalid_request",
-    "unauthenticated",
-    "forbidden",
-    "not_found",
-    "method_not_allowed",
-    "payload_too_large",
-    "header_too_large",
-    "unsupported_media_type",
-    "request_timeout",
-    "stock_not_found",
-    "order_not_found",
-    "key_not_found",
-    "insufficient_quantity",
-    "quantity_limit",
-    "already_listed",
-    "too_many_stocks",
-    "price_limit",
-    "stock_changed",
-    "upgrading",
-    "key_reused",
-    "not_leader",
-    "no_leader",
-    "no_quorum",
-    "membership_conflict",
-    "membership_busy",
-    "transfer_failed",
-    "overloaded",
-    "catalog_unavailable",
-    "outcome_unknown",
-    "wrong_cluster",
-    "internal",
-    "basket_not_found",
-    "basket_rejected",
-    "hold_expired",
-    "basket_cancelled",
-    "basket_confirmed",
-    "basket_changed",
-    "return_limit",
-    "account_required",
-    "account_limit",
-    "insufficient_position",
-    "selling_disabled",
-    "stock_held",
-    "too_many_holds",
-    "no_space",
-    "stock_closed",
-]
+ErrorKind: TypeAlias = (
+    Literal[
+        "invalid_request",
+        "unauthenticated",
+        "forbidden",
+        "not_found",
+        "method_not_allowed",
+        "payload_too_large",
+        "header_too_large",
+        "unsupported_media_type",
+        "request_timeout",
+        "stock_not_found",
+        "order_not_found",
+        "key_not_found",
+        "insufficient_quantity",
+        "quantity_limit",
+        "already_listed",
+        "too_many_stocks",
+        "price_limit",
+        "stock_changed",
+        "upgrading",
+        "key_reused",
+        "not_leader",
+        "no_leader",
+        "no_quorum",
+        "membership_conflict",
+        "membership_busy",
+        "transfer_failed",
+        "overloaded",
+        "catalog_unavailable",
+        "outcome_unknown",
+        "wrong_cluster",
+        "internal",
+        "basket_not_found",
+        "basket_rejected",
+        "hold_expired",
+        "basket_cancelled",
+        "basket_confirmed",
+        "basket_changed",
+        "return_limit",
+        "account_required",
+        "account_limit",
+        "insufficient_position",
+        "selling_disabled",
+        "stock_held",
+        "too_many_holds",
+        "no_space",
+        "stock_closed",
+    ]
+    | str
+)
 
 
-EventType: TypeAlias = Literal[
-    "order",
-    "hold_made",
-    "hold_changed",
-    "hold_confirmed",
-    "hold_cancelled",
-    "hold_expired",
-    "stock_changed",
-]
+EventType: TypeAlias = (
+    Literal[
+        "order",
+        "hold_made",
+        "hold_changed",
+        "hold_confirmed",
+        "hold_cancelled",
+        "hold_expired",
+        "stock_changed",
+    ]
+    | str
+)
 
 
 IdempotencyKey: TypeAlias = str
@@ -209,6 +215,20 @@ class HoldEvent(TypedDict):
     type: Literal[
         "hold_made", "hold_changed", "hold_confirmed", "hold_cancelled", "hold_expired"
     ]
+
+
+class LaterEvent(TypedDict):
+    """
+    An event that a later server has added. Its `type` is a name that this package does not know.
+    """
+
+    account: NotRequired[AccountId]
+    changes: list[UnitChange]
+    number: int
+    reference: NotRequired[Reference]
+    time: Time
+    token: NotRequired[str]
+    type: Literal["(a later type)"]
 
 
 class ListStockBody(TypedDict):
@@ -558,7 +578,7 @@ class BasketChangeBody(TypedDict, closed=True):
     lines: NotRequired[list[Line]]
 
 
-Event: TypeAlias = OrderEvent | HoldEvent | StockEvent
+Event: TypeAlias = OrderEvent | HoldEvent | StockEvent | LaterEvent
 
 
 class KeyBasket(TypedDict):

@@ -10,11 +10,12 @@ use reqwest::{
 };
 use rustls::{
     ClientConfig, RootCertStore,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use rustls_platform_verifier::BuilderVerifierExt;
 
-use crate::client::{Bazaar, Transport};
+use crate::client::{ATTEMPTS_AT_ONCE_MAX, Bazaar};
 
 /// The time limit for opening a connection, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +41,9 @@ pub struct Builder {
 impl Bazaar {
     /// Makes a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects at the
     /// first call.
+    ///
+    /// # Errors
+    /// As for [`Builder::build`].
     pub fn new(url: &str) -> Result<Self, SetupError> {
         Self::builder([url]).build()
     }
@@ -79,7 +83,10 @@ impl Builder {
         Self { token_over_http: true, ..self }
     }
 
-    /// Makes the client. Fails if a URL, the token or the authority is invalid, or if others could read the token.
+    /// Makes the client.
+    ///
+    /// # Errors
+    /// If a URL, the token or the authority is invalid, or if others could read the token.
     pub fn build(self) -> Result<Bazaar, SetupError> {
         // reqwest would send these in place of the token, and they would appear in the log.
         if self.urls.iter().filter_map(|url| Url::parse(url).ok()).any(|url| url.authority().contains('@')) {
@@ -98,14 +105,21 @@ impl Builder {
             builder = builder.proxy(proxy);
         }
         let client = builder.build().map_err(|error| SetupError(format!("cannot make an HTTP client: {error}")))?;
-        self.build_with(Arc::new(move |method, url| ready(client.request(method, url)).boxed()))
+        let transport = move |method, url| ready(client.request(method, url)).boxed();
+        Ok(Bazaar::of(self.bases(), Arc::new(transport), ATTEMPTS_AT_ONCE_MAX))
     }
 
     /// Makes a client whose requests `transport` begins, for a program that has its own HTTP client. The transport then
-    /// owns TLS and the token, so only the URLs of this builder count.
-    pub fn build_with(self, transport: Transport) -> Result<Bazaar, SetupError> {
+    /// owns TLS, the token and the number of connections, so only the URLs of this builder count.
+    #[doc(hidden)]
+    pub fn build_with(self, transport: crate::Transport) -> Result<Bazaar, SetupError> {
         check_urls(&self.urls)?;
-        Ok(Bazaar::of(self.urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(), transport))
+        Ok(Bazaar::of(self.bases(), transport, tokio::sync::Semaphore::MAX_PERMITS))
+    }
+
+    /// The URLs without trailing slashes.
+    fn bases(&self) -> Vec<String> {
+        self.urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
     }
 
     /// The headers of every request. Fails if the token may not go to one of the frontends.
@@ -122,12 +136,11 @@ impl Builder {
         Ok(HeaderMap::from_iter([(AUTHORIZATION, value)]))
     }
 
-    /// The TLS settings. They name their cryptography, so the program need not install a default for rustls.
-    #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
+    /// The TLS settings.
     fn tls(&self) -> Result<ClientConfig, SetupError> {
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(cryptography()?)
             .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions");
+            .map_err(|why| SetupError(format!("cannot use the default provider of rustls: {why}")))?;
         let needs_tls = self.urls.iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "https"));
         let config = match &self.authority {
             Some(file) => config.with_root_certificates(
@@ -149,6 +162,16 @@ impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder").field("urls", &self.urls).finish_non_exhaustive()
     }
+}
+
+/// The provider that the program has installed as the default of rustls, or else that of the feature `ring`.
+fn cryptography() -> Result<Arc<CryptoProvider>, SetupError> {
+    let provider = CryptoProvider::get_default().cloned();
+    #[cfg(feature = "ring")]
+    #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
+    let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
+    let advice = "call CryptoProvider::install_default of rustls first, or turn on the feature 'ring' of stock-bazaar";
+    provider.ok_or_else(|| SetupError(format!("this program has no cryptography for TLS; {advice}")))
 }
 
 /// Fails unless there is a URL, and each can be continued with the path of an operation.

@@ -14,16 +14,19 @@ use std::{
     time::Duration,
 };
 
-use bazaar_protocol::{Attempt, api::Data, internal::headers};
+use bazaar_protocol::{
+    Attempt,
+    api::{Data, headers},
+};
 use bazaar_shop::IdempotencyKey;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use reqwest::{Method, RequestBuilder, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{sync::Mutex, time::sleep};
+use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
-    error::{Error, Failure},
-    http::{BufferedResponse, READ_TIMEOUT, send},
+    error::{Error, FailedRequest, Failure},
+    http::{BufferedResponse, send},
     retry::retrying,
 };
 
@@ -32,10 +35,10 @@ const RETRY_DEFAULT: Duration = Duration::from_secs(30);
 /// How long the first attempt of a change waits for its response. This matters if the frontend runs, but the connection
 /// has died. It doubles with every attempt that times out, so that a large batch also crosses a slow network.
 const CHANGE_TIMEOUT_FIRST: Duration = Duration::from_secs(15);
-/// The longest wait for the response to a change. A call with no time for a retry waits this long, provided that the frontend
-/// answers liveness probes, because the frontend's deadline for trades is a setting that the client does not know.
-const CHANGE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// The timeout of a probe that asks whether a frontend is ready or alive. It must allow for three round trips, which a
+/// A client makes at most this many attempts at once, and others wait. Each needs a connection, so without a limit an
+/// outage would use up the files of the whole program. Open feeds do not count.
+pub(crate) const ATTEMPTS_AT_ONCE_MAX: usize = 64;
+/// The timeout of a probe that asks whether a frontend is ready. It must allow for three round trips, which a
 /// new TLS connection and one request take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,9 +50,15 @@ pub fn new_key() -> IdempotencyKey {
     IdempotencyKey::new(&format!("bazaar-{:032x}", rand::random::<u128>())).expect("a short ASCII text")
 }
 
+/// Makes the id that all attempts of a call send as `X-Request-Id`.
+pub(crate) fn new_request_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
 /// Whether a lookup was answered from the frontend's cache, according to the response header `X-Cache`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum CacheUse {
     /// Answered from the frontend's cache.
     Hit,
@@ -60,24 +69,20 @@ pub enum CacheUse {
 }
 
 /// The data of a response, and what its headers say. It dereferences to the data, so `reply.price` works.
-///
-/// In JSON, it is the fields of the data, with `replayed` and `cluster_id`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Reply<T> {
-    #[serde(flatten)]
+    /// The body of the response.
     pub data: T,
     /// Whether the request was a repetition: an earlier request with the same key has already made this change.
     pub replayed: bool,
     /// The cluster that answered. Save it with an order number or a version; see [`Bazaar::of_cluster`].
     pub cluster_id: Option<String>,
     /// For a lookup: identifies this version of the stock.
-    #[serde(skip)]
     pub etag: Option<String>,
     /// For a lookup: how the frontend has used its cache.
-    #[serde(skip)]
     pub cache: Option<CacheUse>,
     /// For a lookup: whether the values may be outdated; see [`Bazaar::accept_stale`].
-    #[serde(skip)]
     pub stale: bool,
 }
 
@@ -120,6 +125,8 @@ struct Frontends {
     is_due: AtomicBool,
     /// Held during the probes, so that other calls wait for their result and do not go to a frontend that has failed.
     choosing: Mutex<()>,
+    /// An attempt holds one of these.
+    permits: Semaphore,
 }
 
 /// A client for the frontends of one cluster. Cloning is cheap, and clones share their connections.
@@ -128,6 +135,8 @@ pub struct Bazaar {
     frontends: Arc<Frontends>,
     pub(crate) cluster: Option<Arc<str>>,
     pub(crate) accepts_stale: bool,
+    /// A feed has a connection of its own, and does not wait for other calls.
+    is_for_feed: bool,
     retry: Duration,
 }
 
@@ -139,18 +148,26 @@ impl fmt::Debug for Bazaar {
 
 impl Bazaar {
     /// Makes a client with the default options. `urls` must not be empty.
-    pub(crate) fn of(urls: Vec<String>, transport: Transport) -> Self {
+    pub(crate) fn of(urls: Vec<String>, transport: Transport, attempts_at_once: usize) -> Self {
         let frontends = Frontends {
             urls,
             transport,
             current: AtomicUsize::new(0),
             is_due: AtomicBool::new(true),
             choosing: Mutex::new(()),
+            permits: Semaphore::new(attempts_at_once),
         };
-        Self { frontends: Arc::new(frontends), cluster: None, accepts_stale: false, retry: RETRY_DEFAULT }
+        Self {
+            frontends: Arc::new(frontends),
+            cluster: None,
+            accepts_stale: false,
+            is_for_feed: false,
+            retry: RETRY_DEFAULT,
+        }
     }
 
-    /// Returns a clone whose calls start new attempts for this long. With zero, each call makes one attempt.
+    /// Returns a clone whose calls start new attempts for this long. With zero, each call makes one attempt. An attempt
+    /// that has begun is not cut short; see [the time limits](crate#time-limits).
     #[must_use]
     pub fn retry_for(&self, retry: Duration) -> Self {
         Self { retry, ..self.clone() }
@@ -170,6 +187,11 @@ impl Bazaar {
         Self { accepts_stale: true, ..self.clone() }
     }
 
+    /// Returns a clone for a feed.
+    pub(crate) fn for_feed(&self) -> Self {
+        Self { is_for_feed: true, ..self.clone() }
+    }
+
     /// The URL of the current frontend, without a trailing slash.
     pub fn url(&self) -> &str {
         &self.frontends.urls[self.frontends.current.load(Ordering::Relaxed)]
@@ -185,13 +207,14 @@ impl Bazaar {
     /// If the client knows several frontends, it probes all of them at the start and after a failure, and takes the
     /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
     /// explanation.
+    #[doc(hidden)]
     pub async fn choose(&self) -> &str {
         let Frontends { urls, current, is_due, choosing, .. } = &*self.frontends;
         let _choosing = choosing.lock().await;
         if urls.len() > 1 && is_due.swap(false, Ordering::Relaxed) {
             let mut probes = FuturesUnordered::new();
             for (index, url) in urls.iter().enumerate() {
-                probes.push(async move { (index, self.probe(url, "/readyz").await) });
+                probes.push(async move { (index, self.probe(url).await) });
             }
             while let Some((index, response)) = probes.next().await {
                 // A frontend that answers with an API error runs, but is not ready. Use it unless a ready one answers.
@@ -211,53 +234,60 @@ impl Bazaar {
         self.frontends.is_due.store(true, Ordering::Relaxed);
     }
 
-    /// Begins a request for `path` at the frontend `url`.
-    pub(crate) async fn request(&self, method: Method, url: &str, path: &str) -> RequestBuilder {
-        let request = (self.frontends.transport)(method, format!("{url}{path}")).await;
-        with_header(request, headers::CLUSTER_ID, self.cluster.as_deref())
-    }
-
-    /// Succeeds if the frontend at `url` answers a `GET` of `path` quickly and successfully.
-    async fn probe(&self, url: &str, path: &str) -> Result<(), Failure> {
-        let request = (self.frontends.transport)(Method::GET, format!("{url}{path}")).await;
+    /// Succeeds if the frontend at `url` quickly reports that it is ready.
+    async fn probe(&self, url: &str) -> Result<(), Failure> {
+        let request = (self.frontends.transport)(Method::GET, format!("{url}/readyz")).await;
         send(request.timeout(PROBE_TIMEOUT)).await.map(drop)
     }
 
-    /// Makes the attempts of one call. `attempt` gets the URL of the frontend that it should use.
-    pub(crate) async fn call<'a, T, F>(&'a self, path: &str, attempt: impl Fn(&'a str) -> F) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
-        let attempt = &attempt;
+    /// Makes the attempts of one call. `attempt` completes and sends a request that is addressed to a frontend.
+    pub(crate) async fn call<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        method: Method,
+        path: &str,
+        request_id: &str,
+        attempt: impl Fn(RequestBuilder) -> F,
+    ) -> Result<T, Box<FailedRequest>> {
+        let (attempt, method) = (&attempt, &method);
+        let last_url = &std::sync::Mutex::new("");
         let once = || async move {
+            let _permit = if self.is_for_feed { None } else { Some(self.frontends.permits.acquire().await) };
             // The guard also acts if the caller drops the call. With a timeout that is shorter than ours, no call
             // would otherwise get past a silent frontend.
             let mut guard = ChooseAgain(Some(self));
             let url = self.choose().await;
-            let result = attempt(url).await;
+            *last_url.lock().expect("nothing panics with this lock") = url;
+            let request = (self.frontends.transport)(method.clone(), format!("{url}{path}")).await;
+            let request = with_header(request, headers::CLUSTER_ID, self.cluster.as_deref());
+            let result = attempt(request.header(headers::REQUEST_ID, request_id)).await;
             match &result {
-                Err(failure) if failure.is_retryable() => tracing::warn!("{url}{path}: {failure}"),
+                Err(failure) if failure.is_retryable() => tracing::warn!(request_id, "{url}{path}: {failure}"),
                 // Waiting does not cure an expired certificate or a broken proxy, but another frontend may work.
-                Err(failure @ (Failure::Untrusted(_) | Failure::Foreign { .. })) if failure.status() != Some(304) => {}
+                Err(Failure::Untrusted(_) | Failure::Foreign { .. }) => {}
                 _ => guard.0 = None,
             }
             result
         };
-        retrying(self.retry, once).await.result
+        retrying(self.retry, once).await.result.map_err(|failure| {
+            let url = format!("{}{path}", last_url.lock().expect("nothing panics with this lock"));
+            Box::new(FailedRequest { url, request_id: request_id.into(), failure })
+        })
     }
 
-    /// Reads `path`, optionally only if it no longer has this ETag.
-    pub(crate) async fn read(&self, path: &str, if_none_match: Option<&str>) -> Result<BufferedResponse, Failure> {
-        self.call(path, |url| async move {
-            let request = self.request(Method::GET, url, path).await;
-            send(with_header(request, header::IF_NONE_MATCH.as_str(), if_none_match)).await
-        })
-        .await
+    /// Reads `path`, and turns the response into a result with `parse`.
+    pub(crate) async fn read<T>(
+        &self,
+        path: &str,
+        parse: impl Fn(BufferedResponse) -> Result<T, Failure>,
+    ) -> Result<T, Error> {
+        let parse = &parse;
+        let attempt = |request| async move { parse(send(request).await?) };
+        Ok(self.call(Method::GET, path, &new_request_id(), attempt).await?)
     }
 
     /// Reads `path`, and parses the data of the response.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Failure> {
-        Reply::of(&self.read(path, None).await?)
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
+        self.read(path, |response| Reply::of(&response)).await
     }
 
     /// Posts a change under `key`.
@@ -279,36 +309,19 @@ impl Bazaar {
         body: &impl Serialize,
     ) -> Result<Reply<T>, Error> {
         let may_have_happened = &AtomicBool::new(false);
-        let first = if self.retry > CHANGE_TIMEOUT_FIRST { CHANGE_TIMEOUT_FIRST } else { CHANGE_TIMEOUT_MAX };
         let timeouts = &AtomicU32::new(0);
-        let attempt = |url| async move {
-            let limit = (first * 2u32.saturating_pow(timeouts.load(Ordering::Relaxed))).min(CHANGE_TIMEOUT_MAX);
-            let request = self.request(Method::POST, url, path).await.timeout(limit).json(body);
+        let attempt = |request: RequestBuilder| async move {
+            let limit = CHANGE_TIMEOUT_FIRST * 2u32.saturating_pow(timeouts.load(Ordering::Relaxed));
             let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-            let result = tokio::select! {
-                response = send(request) => response.and_then(|response| Reply::of(&response)),
-                () = self.until_silent(url) => Err(Failure::Timeout),
-            };
+            let result = send(request.timeout(limit).json(body)).await.and_then(|response| Reply::of(&response));
             timeouts.fetch_add(matches!(result, Err(Failure::Timeout)).into(), Ordering::Relaxed);
             if result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(Attempt::First)) {
                 may_have_happened.store(true, Ordering::Relaxed);
             }
             result
         };
-        let result = self.call(path, attempt).await;
+        let result = self.call(Method::POST, path, &new_request_id(), attempt).await;
         result.map_err(|last| Error::of_change(key, last, may_have_happened.load(Ordering::Relaxed)))
-    }
-
-    /// Probes the frontend at `url` about every ten seconds, and returns shortly after a probe has failed.
-    async fn until_silent(&self, url: &str) {
-        loop {
-            sleep(READ_TIMEOUT - PROBE_TIMEOUT).await;
-            if self.probe(url, "/livez").await.is_err() {
-                // A frontend that shuts down refuses the probe, but still answers its open requests. So give the
-                // response a little more time to arrive.
-                return sleep(PROBE_TIMEOUT).await;
-            }
-        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Why a request has failed, and what that means for a change.
 
+use std::fmt;
+
 use bazaar_protocol::{
     ApiError, Attempt, CommitStatus, ErrorKind,
     connection::{handshake_failure, root_cause},
@@ -7,23 +9,27 @@ use bazaar_protocol::{
 use bazaar_shop::IdempotencyKey;
 use rustls::AlertDescription;
 
-/// How a change has failed, or why a [`Feed`](crate::Feed) has no next item.
+/// How a call has failed. A read always fails with [`Self::Failed`].
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The change has not happened, and never will under this key. To try again, use a new key.
     #[error("{0}")]
     Rejected(ApiError),
     /// The change may have happened, or still may. Repeat the call with the same key until it has another result.
-    #[error("outcome unknown ({cause}); retry safely with the key '{key}'")]
+    #[error("outcome unknown: {last}; retry safely with the key '{key}'")]
+    #[non_exhaustive]
     UnknownOutcome {
+        /// The key of the change. For a batch, that of its first trade.
         key: IdempotencyKey,
-        /// Why the last attempt has failed.
-        cause: Box<Failure>,
+        /// The last attempt.
+        #[source]
+        last: Box<FailedRequest>,
     },
     /// This call has changed nothing, for example because the token or the request is invalid. That says nothing about
     /// earlier calls with the same key. Correct the cause, and keep the key, unless it was reused.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(Box<FailedRequest>),
     /// The cursor of a feed belongs to another cluster, for example after a restore. Discard what you have derived from
     /// the feed. If you go on reading, it begins again with its first item.
     #[error("{0}")]
@@ -31,18 +37,16 @@ pub enum Error {
 }
 
 impl Error {
-    /// Decides what the caller of a change may conclude. `last` is the failure of the last attempt, and
-    /// `may_have_happened` says whether any attempt of the call may have been applied.
-    pub(crate) fn of_change(key: &IdempotencyKey, last: Failure, may_have_happened: bool) -> Self {
-        match last {
+    /// Decides what the caller of a change may conclude. `last` is the last attempt, and `may_have_happened` says
+    /// whether any attempt of the call may have been applied.
+    pub(crate) fn of_change(key: &IdempotencyKey, last: Box<FailedRequest>, may_have_happened: bool) -> Self {
+        match &last.failure {
             // The key belongs to another request of the caller, which may well have succeeded.
-            Failure::Api(ref error) if error.kind == ErrorKind::KeyReused => Self::Failed(last),
-            Failure::Api(ref error) if !last.leaves_trade_unknown(Attempt::MaybeRetry) => Self::Rejected(error.clone()),
+            Failure::Api(error) if error.kind == ErrorKind::KeyReused => Self::Failed(last),
+            Failure::Api(error) if last.failure.is_rejection() => Self::Rejected(error.clone()),
             // A refusal says nothing about earlier attempts: a token can be revoked after one that has succeeded. And
             // in an outage, nobody can say what has become of an earlier call with this key.
-            _ if may_have_happened || last.is_retryable() => {
-                Self::UnknownOutcome { key: key.clone(), cause: Box::new(last) }
-            }
+            failure if may_have_happened || failure.is_retryable() => Self::UnknownOutcome { key: key.clone(), last },
             _ => Self::Failed(last),
         }
     }
@@ -53,30 +57,64 @@ impl Error {
     }
 }
 
+impl From<Box<FailedRequest>> for Error {
+    fn from(request: Box<FailedRequest>) -> Self {
+        Self::Failed(request)
+    }
+}
+
 impl From<Error> for Failure {
     /// Returns the failure of the last attempt.
     fn from(error: Error) -> Self {
         match error {
             Error::Rejected(error) => Self::Api(error),
-            Error::UnknownOutcome { cause, .. } => *cause,
-            Error::Failed(failure) => failure,
+            Error::UnknownOutcome { last, .. } | Error::Failed(last) => last.failure,
             Error::FeedReset(message) => Self::Broken(message),
         }
     }
 }
 
+/// An attempt that has failed.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct FailedRequest {
+    /// Where it was sent.
+    pub url: String,
+    /// The header `X-Request-Id`, which all attempts of a call share. The logs of the servers have it too.
+    pub request_id: String,
+    /// Why it has failed.
+    pub failure: Failure,
+}
+
+impl fmt::Display for FailedRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { url, request_id, failure } = self;
+        match failure {
+            Failure::Refused(cause) => write!(f, "cannot connect to {url}: {cause} (request {request_id})"),
+            _ => write!(f, "{url}: {failure} (request {request_id})"),
+        }
+    }
+}
+
+impl std::error::Error for FailedRequest {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.failure)
+    }
+}
+
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Failure {
-    /// No connection could be opened, so the server did not see the request.
+    /// No connection could be opened, so the server did not see the request. The text is the system's reason.
     #[error("refused")]
-    Refused,
+    Refused(String),
     /// No response in time.
     #[error("timeout")]
     Timeout,
     /// The TLS handshake failed. The server did not see the request, and a retry does not help.
     #[error("{}", tls_text(.0))]
-    Untrusted(rustls::Error),
+    Untrusted(#[doc(hidden)] rustls::Error),
     /// The connection broke, or the response is not valid.
     #[error("{0}")]
     Broken(String),
@@ -86,6 +124,7 @@ pub enum Failure {
     /// Something else answered, such as a proxy, or a stream has invalid content.
     #[error("status {status}: {text}")]
     Foreign {
+        /// The HTTP status.
         status: u16,
         /// The start of its body.
         text: String,
@@ -133,7 +172,7 @@ impl Failure {
         match self {
             Self::Api(error) => Some(error.code),
             Self::Foreign { status, .. } => Some(*status),
-            Self::Refused | Self::Timeout | Self::Untrusted(_) | Self::Broken(_) => None,
+            Self::Refused(_) | Self::Timeout | Self::Untrusted(_) | Self::Broken(_) => None,
         }
     }
 
@@ -142,12 +181,20 @@ impl Failure {
         if let Self::Api(error) = self { Some(error.kind) } else { None }
     }
 
+    /// Whether the response says that no attempt with this key has taken effect, and that none will. This does not
+    /// depend on the kind of the error, because a later server can have new ones.
+    fn is_rejection(&self) -> bool {
+        matches!(self, Self::Api(error) if error.outcome == Some(CommitStatus::NotApplied)) && !self.is_retryable()
+    }
+
     /// Whether a trade whose request failed in this way may still have happened.
+    #[doc(hidden)]
     pub fn leaves_trade_unknown(&self, attempt: Attempt) -> bool {
         let may_be_retry = attempt == Attempt::MaybeRetry;
         match self {
+            _ if self.is_rejection() => false,
             // The server did not see this attempt, so only an earlier attempt can have made the trade.
-            Self::Refused | Self::Untrusted(_) => may_be_retry,
+            Self::Refused(_) | Self::Untrusted(_) => may_be_retry,
             // The frontend may have received the trade, so the outcome is unknown.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
             Self::Api(error) => match error.code {
@@ -157,8 +204,6 @@ impl Failure {
                 404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => {
                     error.outcome == Some(CommitStatus::Unknown)
                 }
-                // The leader has found that the basket or order belongs to another token, so nothing has happened.
-                403 if error.outcome == Some(CommitStatus::NotApplied) => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
                 // An earlier attempt may have been applied, even if this one was not.
@@ -168,6 +213,7 @@ impl Failure {
     }
 }
 
+#[doc(hidden)]
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
         if let Some(reason) = handshake_failure(&error, error.is_connect()) {
@@ -178,7 +224,7 @@ impl From<reqwest::Error> for Failure {
         } else if error.is_timeout() {
             Self::Timeout
         } else if error.is_connect() {
-            Self::Refused
+            Self::Refused(root_cause(&error))
         } else {
             Self::Broken(root_cause(&error))
         }
@@ -196,7 +242,11 @@ mod tests {
     #[test]
     fn only_the_leaders_decision_rejects_a_change() {
         let key = IdempotencyKey::new("k").unwrap();
-        let name = |last: &Failure, may_have_happened| match Error::of_change(&key, last.clone(), may_have_happened) {
+        let sent = |failure: &Failure| {
+            Box::new(FailedRequest { url: String::new(), request_id: String::new(), failure: failure.clone() })
+        };
+        let not_applied = |kind| Failure::Api(ApiError::new(kind, "for a test").with_outcome(CommitStatus::NotApplied));
+        let name = |last: &Failure, may_have_happened| match Error::of_change(&key, sent(last), may_have_happened) {
             Error::Rejected(_) => "rejected",
             Error::UnknownOutcome { key: named, .. } if named == key => "unknown",
             Error::Failed(_) => "failed",
@@ -204,13 +254,15 @@ mod tests {
         };
         // The last failure, the error if no attempt may have been applied, and the error otherwise.
         for (last, expected) in [
-            (answered(ErrorKind::InsufficientQuantity), ["rejected", "rejected"]),
-            (answered(ErrorKind::KeyReused), ["failed", "failed"]),
+            (not_applied(ErrorKind::InsufficientQuantity), ["rejected", "rejected"]),
+            (not_applied(serde_json::from_str(r#""later_kind""#).unwrap()), ["rejected", "rejected"]),
+            (not_applied(ErrorKind::Upgrading), ["unknown", "unknown"]),
+            (not_applied(ErrorKind::KeyReused), ["failed", "failed"]),
             (answered(ErrorKind::Unauthenticated), ["failed", "unknown"]),
             (answered(ErrorKind::InvalidRequest), ["failed", "unknown"]),
             (answered(ErrorKind::NotFound), ["failed", "unknown"]),
             (answered(ErrorKind::Overloaded), ["unknown", "unknown"]),
-            (Failure::Refused, ["unknown", "unknown"]),
+            (Failure::Refused(String::new()), ["unknown", "unknown"]),
         ] {
             assert_eq!([name(&last, false), name(&last, true)], expected, "{last:?}");
         }
@@ -235,7 +287,7 @@ mod tests {
             Failure::Timeout.leaves_trade_unknown(Attempt::First)
                 && Failure::Broken("reset".into()).leaves_trade_unknown(Attempt::First)
         );
-        assert!(!Failure::Refused.leaves_trade_unknown(Attempt::First));
+        assert!(!Failure::Refused(String::new()).leaves_trade_unknown(Attempt::First));
         assert!(
             !Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(Attempt::First)
         );

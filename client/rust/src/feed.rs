@@ -3,14 +3,15 @@
 use std::{collections::VecDeque, fmt, time::Duration};
 
 use futures::{Stream, StreamExt, stream::BoxStream};
-use reqwest::{Method, Response, header};
-use serde::{Deserialize, de::DeserializeOwned};
+use reqwest::{Method, RequestBuilder, Response, header};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    client::Bazaar,
-    error::{Error, Failure},
+    client::{Bazaar, new_request_id},
+    error::{Error, FailedRequest, Failure},
     http::{READ_TIMEOUT, parameter, successful, with_query},
+    retry::with_jitter,
     sse::{Parser, SseMessage, invalid},
     types::Cursor,
 };
@@ -22,6 +23,19 @@ const WAIT_FIRST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const EVENT_STREAM: &str = "text/event-stream";
 
+/// Where a feed begins.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Start {
+    /// With the first item that the cluster has ever had.
+    #[default]
+    Beginning,
+    /// With the first item after the call that opens the feed. All earlier ones are skipped.
+    Now,
+    /// With the item that follows a [cursor](Feed::cursor) that you have saved.
+    After(Cursor),
+}
+
 /// Gets the cursor, why the connection was lost, and the wait before the next attempt.
 type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 
@@ -29,13 +43,13 @@ type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 /// close its connection.
 ///
 /// ```
-/// use stock_bazaar::{new_key, types::{Quantity, Side, TradeBody}};
+/// use stock_bazaar::{Start, new_key, types::{Quantity, Side, TradeBody}};
 ///
 /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
 /// # let cluster = bazaar_harness::Cluster::start().await?;
 /// # let (bazaar, name) = (stock_bazaar::Bazaar::new(&cluster.url())?, "S1".parse()?);
 /// let trade = TradeBody::new(name, Side::Buy, Quantity::new(1)?);
-/// let mut feed = bazaar.stream_orders(None, None).await?;
+/// let mut feed = bazaar.stream_orders(Start::Beginning, None).await?;
 /// let first = bazaar.create_order(&new_key(), &trade).await?;
 /// assert_eq!(feed.next().await?.number, first.number);
 ///
@@ -43,7 +57,7 @@ type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 /// let saved = feed.cursor().to_string();
 /// drop(feed);
 /// let second = bazaar.create_order(&new_key(), &trade).await?;
-/// let mut feed = bazaar.stream_orders(Some(saved.parse()?), None).await?;
+/// let mut feed = bazaar.stream_orders(Start::After(saved.parse()?), None).await?;
 /// assert_eq!(feed.next().await?.number, second.number);
 /// # Ok(()) }
 /// ```
@@ -64,8 +78,14 @@ enum Step<T> {
 
 impl<T: DeserializeOwned + Send + 'static> Feed<T> {
     /// Connects with the usual retries, so that a wrong URL or token is an error here and not an endless wait.
-    pub(crate) async fn open(bazaar: &Bazaar, path: String, after: Option<Cursor>) -> Result<Self, Failure> {
-        let (connection, cursor) = Connection::open(bazaar, &path, after.as_ref()).await?;
+    pub(crate) async fn open(bazaar: &Bazaar, path: String, start: Start) -> Result<Self, Error> {
+        let after = match start {
+            Start::Beginning => Some(Cursor { number: 0, cluster: None }),
+            Start::Now => None,
+            Start::After(cursor) => Some(cursor),
+        };
+        let bazaar = bazaar.for_feed();
+        let (connection, cursor) = Connection::open(&bazaar, &path, after.as_ref()).await?;
         // From now on, the reader repeats attempts itself, and without an end.
         let bazaar = bazaar.retry_for(Duration::ZERO);
         let reader =
@@ -100,7 +120,7 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
     }
 
     /// Calls `report` in place of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
-    /// the wait before the next attempt.
+    /// the longest wait before the next attempt.
     pub fn on_disconnect(&mut self, report: impl FnMut(&Cursor, &Failure, Duration) + Send + 'static) {
         self.on_disconnect = Box::new(report);
     }
@@ -139,15 +159,16 @@ impl Reader {
     /// Reads until there is something to report.
     async fn step<T: DeserializeOwned>(&mut self) -> Step<T> {
         loop {
-            let message = match self.next_message().await {
-                Ok(message) => message,
-                Err(failure) if failure.is_retryable() => return Step::Disconnected(failure, self.disconnect()),
-                Err(failure) => return self.fail(failure),
-            };
-            let (cursor, result) = match parse(&message) {
+            let (cursor, result) = match self.next_parsed().await {
                 Ok(parsed) => parsed,
-                // The cursor stays, so a caller who goes on gets the same error, and does not skip an item.
-                Err(why) => return self.fail(invalid(why)),
+                // The cursor stays, so a caller who goes on does not skip an item.
+                Err(request) => {
+                    let wait = self.disconnect();
+                    return match request.failure.is_retryable() {
+                        true => Step::Disconnected(request.failure, wait),
+                        false => Step::Result(Err(request.into())),
+                    };
+                }
             };
             self.cursor = cursor;
             if let Some(result) = result {
@@ -158,12 +179,17 @@ impl Reader {
     }
 
     /// Reads one message, and connects first if necessary.
-    async fn next_message(&mut self) -> Result<SseMessage, Failure> {
+    async fn next_parsed<T: DeserializeOwned>(&mut self) -> Result<Parsed<T>, Box<FailedRequest>> {
         if self.connection.is_none() {
-            sleep(self.wait).await;
+            sleep(with_jitter(self.wait)).await;
             self.connection = Some(Connection::open(&self.bazaar, &self.path, Some(&self.cursor)).await?.0);
         }
-        self.connection.as_mut().expect("it was just opened").next_message().await
+        let connection = self.connection.as_mut().expect("it was just opened");
+        let parsed = connection.next_message().await.and_then(|message| parse(&message).map_err(invalid));
+        parsed.map_err(|failure| {
+            let url = connection.response.url().to_string();
+            Box::new(FailedRequest { url, request_id: connection.request_id.clone(), failure })
+        })
     }
 
     /// Gives up the connection, and returns the wait before the next one.
@@ -172,12 +198,6 @@ impl Reader {
         self.bazaar.choose_again();
         self.wait = (self.wait * 2).clamp(WAIT_FIRST, WAIT_MAX);
         self.wait
-    }
-
-    /// Gives up the connection because of a failure that the user must see.
-    fn fail<T>(&mut self, failure: Failure) -> Step<T> {
-        self.disconnect();
-        Step::Result(Err(failure.into()))
     }
 }
 
@@ -196,24 +216,27 @@ fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<Parsed<T>, Box<dyn
 /// One response of a frontend, and the messages that have arrived on it but were not read yet.
 struct Connection {
     response: Response,
+    request_id: String,
     parser: Parser,
     received: VecDeque<SseMessage>,
 }
 
 impl Connection {
     /// Opens the stream at `path`. Returns the connection and the cursor at which it begins.
-    async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Failure> {
+    async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Box<FailedRequest>> {
         // The cursor goes into the query, because a proxy may drop the header `Last-Event-ID`.
         let path = &with_query(path, [parameter("after", after)]);
-        let attempt = |url| async move {
-            let request = bazaar.request(Method::GET, url, path).await.header(header::ACCEPT, EVENT_STREAM);
+        let id = &new_request_id();
+        let attempt = |request: RequestBuilder| async move {
+            let request = request.header(header::ACCEPT, EVENT_STREAM);
             let head = async { successful(request.send().await?).await };
             let response = timeout(READ_TIMEOUT, head).await.map_err(|_| Failure::Timeout)??;
             let kind = response.headers().get(header::CONTENT_TYPE);
             if !kind.is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes())) {
                 return Err(invalid(format!("its content type is not {EVENT_STREAM}")));
             }
-            let mut connection = Self { response, parser: Parser::default(), received: VecDeque::new() };
+            let mut connection =
+                Self { response, request_id: id.clone(), parser: Parser::default(), received: VecDeque::new() };
             let cursor = match after {
                 Some(cursor) => cursor.clone(),
                 // A stream first says where it starts. Without that, a reconnection would skip the items in between.
@@ -222,7 +245,7 @@ impl Connection {
             };
             Ok((connection, cursor))
         };
-        bazaar.call(path, attempt).await
+        bazaar.call(Method::GET, path, id, attempt).await
     }
 
     /// Reads the next complete message. The end of the response is a failure, because a stream has no end.
@@ -233,7 +256,8 @@ impl Connection {
             }
             let chunk = timeout(SILENCE_MAX, self.response.chunk()).await.map_err(|_| Failure::Timeout)??;
             let chunk = chunk.ok_or_else(|| Failure::Broken("closed by the server".into()))?;
-            self.received.extend(self.parser.take(&chunk)?);
+            // A message without a cursor is not an item. A later server may send such messages.
+            self.received.extend(self.parser.take(&chunk)?.into_iter().filter(|message| message.id.is_some()));
         }
     }
 }

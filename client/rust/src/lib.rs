@@ -34,36 +34,45 @@
 //!
 //! # Errors
 //!
-//! A read fails with a [`Failure`], which says why the request has failed. A change fails with an [`Error`], which also
-//! says whether the change may have happened. `?` turns a `Failure` into an `Error`.
+//! Every method of [`Bazaar`] fails with an [`Error`]. For a change, its variant says whether the change may have
+//! happened.
 //!
 //! # Time limits
 //!
-//! A call starts new attempts for 30 seconds; see [`Bazaar::retry_for`]. An attempt can last longer, because the
-//! frontend itself waits for a leader. For a strict limit, wrap the call in [`tokio::time::timeout`]. If that ends a
-//! change, its outcome is unknown.
+//! A call starts new attempts for 30 seconds; see [`Bazaar::retry_for`]. An attempt gives up after 12 to 15 seconds without
+//! a response, because the frontend itself waits for a leader. Each such timeout doubles that time for the next attempt
+//! of a change. For a strict limit, wrap the call in [`tokio::time::timeout`]. If that ends a change, its outcome is
+//! unknown. A client and its clones make at most 64 attempts at once, and further calls wait.
 //!
-//! # The parts
+//! # Features
 //!
-//! Begin reading at `operations.rs`, which says what each method sends. `client.rs` chooses the frontend and repeats
-//! attempts, [`retry`] decides when, and [`http`] makes one attempt. [`Pages`] reads lists, and [`Feed`] follows streams.
+//! TLS uses the provider that your program has installed as the default of rustls. If there is none, it uses `ring`. To
+//! do without that crate, turn off the default feature `ring`, and install a provider before you make a client.
+
+// Begin reading at `operations.rs`, which says what each method sends. `client.rs` chooses the frontend and repeats
+// attempts, `retry.rs` decides when, and `http.rs` makes one attempt. `pages.rs` reads lists, and `feed.rs` follows streams.
+// What is hidden from the documentation is only for the command `bazaar`, and changes without notice.
 
 mod builder;
 mod client;
 mod error;
 mod feed;
+#[doc(hidden)]
 pub mod http;
 mod operations;
 mod pages;
+#[doc(hidden)]
 pub mod retry;
 mod sse;
 pub mod types;
 
+#[doc(hidden)]
+pub use crate::{builder::proxy_from_environment, client::Transport};
 pub use crate::{
-    builder::{Builder, SetupError, proxy_from_environment},
-    client::{Bazaar, CacheUse, Reply, Transport, new_key},
-    error::{Error, Failure},
-    feed::Feed,
+    builder::{Builder, SetupError},
+    client::{Bazaar, CacheUse, Reply, new_key},
+    error::{Error, FailedRequest, Failure},
+    feed::{Feed, Start},
     pages::Pages,
 };
 

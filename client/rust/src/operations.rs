@@ -2,22 +2,21 @@
 
 use bazaar_protocol::{
     api::{
-        OrderPage,
-        admin::ListingRequest,
+        OrderPage, StockList,
         baskets::{AccountPage, BasketPage},
         events::EventPage,
-        stock_list::StockList,
+        headers,
     },
-    internal::headers,
     text::url_encoded,
 };
+use reqwest::{Method, RequestBuilder, header::IF_NONE_MATCH};
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Bazaar, Reply},
+    client::{Bazaar, Reply, new_request_id},
     error::{Error, Failure},
-    feed::Feed,
-    http::{parameter, with_query},
+    feed::{Feed, Start},
+    http::{parameter, send, with_query},
     pages::Pages,
     types::*,
 };
@@ -25,20 +24,23 @@ use crate::{
 /// Stocks.
 impl Bazaar {
     /// Looks up a stock. The values include every trade that was acknowledged before the call.
-    pub async fn get_stock(&self, name: StockName) -> Result<Reply<Stock>, Failure> {
+    pub async fn get_stock(&self, name: StockName) -> Result<Reply<Stock>, Error> {
         self.get(&self.stock_path(name)).await
     }
 
     /// Looks up a stock, and returns `None` if it still has the [ETag](Reply::etag) of an earlier lookup.
-    pub async fn get_stock_if_changed(&self, name: StockName, etag: &str) -> Result<Option<Reply<Stock>>, Failure> {
-        match self.read(&self.stock_path(name), Some(etag)).await {
-            Err(Failure::Foreign { status: 304, .. }) => Ok(None),
-            response => Reply::of(&response?).map(Some),
-        }
+    pub async fn get_stock_if_changed(&self, name: StockName, etag: &str) -> Result<Option<Reply<Stock>>, Error> {
+        let attempt = |request: RequestBuilder| async move {
+            match send(request.header(IF_NONE_MATCH, etag)).await {
+                Err(Failure::Foreign { status: 304, .. }) => Ok(None),
+                response => Reply::of(&response?).map(Some),
+            }
+        };
+        Ok(self.call(Method::GET, &self.stock_path(name), &new_request_id(), attempt).await?)
     }
 
     /// Reads all stocks in one response, which shows them at one moment.
-    pub async fn get_stocks(&self) -> Result<Reply<Vec<Stock>>, Failure> {
+    pub async fn get_stocks(&self) -> Result<Reply<Vec<Stock>>, Error> {
         self.get(&with_query("/stocks", [self.consistency()])).await
     }
 
@@ -50,10 +52,14 @@ impl Bazaar {
         })
     }
 
-    /// Lists, counts, reprices or closes a stock, under the key in `listing`. Needs a token with the scope `manage`. If
-    /// the cluster has no tokens, use a client with the URL of the catalog.
-    pub async fn change_stock(&self, listing: &Listing) -> Result<Reply<StockChange>, Error> {
-        self.change("/admin/stocks", &listing.key, &ListingRequest::from(listing)).await
+    /// Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`. If the cluster has no tokens,
+    /// use a client with the URL of the catalog.
+    pub async fn change_stock(
+        &self,
+        key: &IdempotencyKey,
+        body: &StockChangeBody,
+    ) -> Result<Reply<StockChange>, Error> {
+        self.change("/admin/stocks", key, body).await
     }
 
     /// The path of a lookup.
@@ -92,13 +98,13 @@ impl Bazaar {
     }
 
     /// Reads an order.
-    pub async fn get_order(&self, number: u64) -> Result<Reply<Order>, Failure> {
+    pub async fn get_order(&self, number: u64) -> Result<Reply<Order>, Error> {
         self.get(&format!("/orders/{number}")).await
     }
 
     /// Reads what has become of the change with this key. After the error `key_not_found`, a request that is in flight
     /// can still happen.
-    pub async fn get_order_by_key(&self, key: &IdempotencyKey) -> Result<Reply<KeyResult>, Failure> {
+    pub async fn get_order_by_key(&self, key: &IdempotencyKey) -> Result<Reply<KeyResult>, Error> {
         // URL parsers remove the path segments `.` and `..`, so these two keys are sent in quotes. The frontend accepts
         // that form too.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
@@ -133,12 +139,8 @@ impl Bazaar {
     }
 
     /// Follows the orders, like [`Self::stream_events`]. Orders have their own cursors.
-    pub async fn stream_orders(
-        &self,
-        after: Option<Cursor>,
-        account: Option<&AccountId>,
-    ) -> Result<Feed<Order>, Failure> {
-        Feed::open(self, with_query("/orders/stream", [parameter("account", account)]), after).await
+    pub async fn stream_orders(&self, start: Start, account: Option<&AccountId>) -> Result<Feed<Order>, Error> {
+        Feed::open(self, with_query("/orders/stream", [parameter("account", account)]), start).await
     }
 }
 
@@ -152,12 +154,12 @@ impl Bazaar {
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
     /// # let cluster = bazaar_harness::Cluster::start().await?;
     /// # let (bazaar, name) = (stock_bazaar::Bazaar::new(&cluster.url())?, "S1".parse()?);
-    /// let lines = vec![LineBody::new(name, Side::Buy, Quantity::new(2)?)];
-    /// let body = BasketBody { lines, hold_seconds: Some(600), ..BasketBody::default() };
+    /// let mut body = BasketBody::new(vec![LineBody::new(name, Side::Buy, Quantity::new(2)?)]);
+    /// body.hold_seconds = Some(600);
     /// let hold = bazaar.create_basket(&"cart-17".parse()?, &body).await?;
     /// assert_eq!(bazaar.get_stock(name).await?.held, 2);
     ///
-    /// let paid = ConfirmBody { total: Some(hold.total) };
+    /// let paid = ConfirmBody::new(hold.total);
     /// let basket = bazaar.confirm_basket(&"cart-17/confirm".parse()?, hold.id, &paid).await?;
     /// assert_eq!(basket.state, BasketState::Confirmed);
     /// # Ok(()) }
@@ -167,7 +169,7 @@ impl Bazaar {
     }
 
     /// Reads a basket.
-    pub async fn get_basket(&self, id: u64) -> Result<Reply<Basket>, Failure> {
+    pub async fn get_basket(&self, id: u64) -> Result<Reply<Basket>, Error> {
         self.get(&format!("/baskets/{id}")).await
     }
 
@@ -237,41 +239,36 @@ impl Bazaar {
         })
     }
 
-    /// Follows the events after a cursor, optionally only those of one account. The cursor `"0".parse()?` is the
-    /// beginning. Without a cursor, the feed has the events that happen after this call.
-    pub async fn stream_events(
-        &self,
-        after: Option<Cursor>,
-        account: Option<&AccountId>,
-    ) -> Result<Feed<Event>, Failure> {
-        Feed::open(self, with_query("/events/stream", [parameter("account", account)]), after).await
+    /// Follows the events, optionally only those of one account.
+    pub async fn stream_events(&self, start: Start, account: Option<&AccountId>) -> Result<Feed<Event>, Error> {
+        Feed::open(self, with_query("/events/stream", [parameter("account", account)]), start).await
     }
 }
 
 /// The service.
 impl Bazaar {
     /// Reads what this client's token permits.
-    pub async fn get_token(&self) -> Result<Reply<Token>, Failure> {
+    pub async fn get_token(&self) -> Result<Reply<Token>, Error> {
         self.get("/token").await
     }
 
     /// Reads which replica accepts trades.
-    pub async fn get_leader(&self) -> Result<Reply<Leader>, Failure> {
+    pub async fn get_leader(&self) -> Result<Reply<Leader>, Error> {
         self.get("/leader").await
     }
 
     /// Returns as soon as a frontend takes trades, or reaches the replica with this id.
-    pub async fn get_readiness(&self, replica: Option<u64>) -> Result<(), Failure> {
-        self.read(&with_query("/readyz", [parameter("replica", replica)]), None).await.map(drop)
+    pub async fn get_readiness(&self, replica: Option<u64>) -> Result<(), Error> {
+        self.read(&with_query("/readyz", [parameter("replica", replica)]), |_| Ok(())).await
     }
 
     /// Returns as soon as a frontend runs.
-    pub async fn get_liveness(&self) -> Result<(), Failure> {
-        self.read("/livez", None).await.map(drop)
+    pub async fn get_liveness(&self) -> Result<(), Error> {
+        self.read("/livez", |_| Ok(())).await
     }
 
     /// Reads the OpenAPI description.
-    pub async fn get_description(&self) -> Result<Value, Failure> {
-        self.read("/openapi.json", None).await?.json()
+    pub async fn get_description(&self) -> Result<Value, Error> {
+        self.read("/openapi.json", |response| response.json()).await
     }
 }

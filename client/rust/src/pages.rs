@@ -1,12 +1,12 @@
 //! Lists, which the API sends in pages.
 
-use std::fmt::Display;
+use std::{fmt::Display, sync::Arc};
 
-use bazaar_protocol::{internal::headers, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{api::headers, limits::PAGE_ORDERS_MAX};
 
 use crate::{
     client::Bazaar,
-    error::Failure,
+    error::{Error, Failure},
     http::{BufferedResponse, parameter, with_query},
 };
 
@@ -26,7 +26,9 @@ type Parse<T, C> = fn(&BufferedResponse) -> Result<(Vec<T>, Option<C>), Failure>
 /// for _ in 0..3 {
 ///     bazaar.create_order(&new_key(), &TradeBody::new(name, Side::Buy, Quantity::new(1)?)).await?;
 /// }
-/// let mut orders = bazaar.list_orders(&OrderFilter { newest_first: true, ..OrderFilter::default() });
+/// let mut filter = OrderFilter::default();
+/// filter.newest_first = true;
+/// let mut orders = bazaar.list_orders(&filter);
 /// assert_eq!(orders.take(1).await?[0].number, 3);
 /// assert_eq!(orders.all().await?.len(), 2);
 /// # Ok(()) }
@@ -57,27 +59,30 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
 
     /// Reads one page of at most `size` items, where `size` is limited to between 1 and 1,000. Returns `None` after the
     /// last page. A page can be short or empty although more follows.
-    pub async fn next_page(&mut self, size: usize) -> Result<Option<Vec<T>>, Failure> {
+    pub async fn next_page(&mut self, size: usize) -> Result<Option<Vec<T>>, Error> {
         if self.is_over {
             return Ok(None);
         }
         let query =
             [parameter("limit", Some(size.clamp(1, PAGE_ORDERS_MAX))), parameter(self.cursor_name, self.cursor)];
-        let response = self.bazaar.read(&with_query(&self.path, query), None).await?;
-        let (items, next) = (self.parse)(&response)?;
-        if next.is_some() && next == self.cursor {
-            return Err(Failure::Broken("invalid response: the list does not advance".into()));
-        }
+        let (parse, cursor) = (self.parse, self.cursor);
+        let path = with_query(&self.path, query);
+        let read = self.bazaar.read(&path, move |response| {
+            let (items, next) = parse(&response)?;
+            if next.is_some() && next == cursor {
+                return Err(Failure::Foreign { status: 200, text: "the list does not advance".into() });
+            }
+            Ok((items, next, response.header(headers::CLUSTER_ID).map(Arc::from)))
+        });
+        let (items, next, cluster) = read.await?;
         // After a restore, the next page must fail, and not continue in another history.
-        if let Some(cluster) = response.header(headers::CLUSTER_ID) {
-            self.bazaar.cluster = Some(cluster.into());
-        }
+        self.bazaar.cluster = cluster.or(self.bazaar.cluster.take());
         (self.cursor, self.is_over) = (next, next.is_none());
         Ok(Some(items))
     }
 
     /// Reads the next `count` items. There are fewer only at the end of the list.
-    pub async fn take(&mut self, count: usize) -> Result<Vec<T>, Failure> {
+    pub async fn take(&mut self, count: usize) -> Result<Vec<T>, Error> {
         // A copy advances, so that the items of the first pages are not skipped if a later page fails.
         let mut ahead = Self { bazaar: self.bazaar.clone(), path: self.path.clone(), ..*self };
         let mut items = Vec::new();
@@ -91,7 +96,7 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
     }
 
     /// Reads all remaining items into memory.
-    pub async fn all(mut self) -> Result<Vec<T>, Failure> {
+    pub async fn all(mut self) -> Result<Vec<T>, Error> {
         self.take(usize::MAX).await
     }
 

@@ -21,11 +21,16 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
     if !failure.is_retryable() {
         return None;
     }
-    // Prefer the wait that the server asks for with `Retry-After`. Otherwise, double the wait with each attempt.
-    let asked = if let Failure::Api(error) = failure { error.kind.retry_after_secs() } else { None };
+    // With the status 503, a frontend asks for a second (`Retry-After`). Otherwise, double the wait with each attempt.
+    let is_asked_to_wait = matches!(failure, Failure::Api(error) if error.code == 503);
     let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
-    let wait = asked.map_or(grown, |seconds| Duration::from_secs(seconds.into())).min(WAIT_MAX);
+    let wait = if is_asked_to_wait { WAIT_MAX } else { grown.min(WAIT_MAX) };
     if elapsed + wait < budget { Some(wait) } else { None }
+}
+
+/// A random time from half of `wait` to all of it, so that clients that have failed together do not return together.
+pub(crate) fn with_jitter(wait: Duration) -> Duration {
+    wait.mul_f64(rand::random_range(0.5..=1.0))
 }
 
 /// The result of a request that may have been retried, and what it took to get it.
@@ -51,7 +56,7 @@ where
         let elapsed = start.elapsed();
         let wait = result.as_ref().err().and_then(|failure| wait_after(failure, attempt, elapsed, budget));
         let Some(wait) = wait else { return Attempted { result, retries: u64::from(attempt - 1), elapsed } };
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(with_jitter(wait)).await;
         attempt += 1;
     }
 }
@@ -71,7 +76,7 @@ mod tests {
     #[test]
     fn temporary_failures_are_retried() {
         for failure in [
-            Failure::Refused,
+            Failure::Refused(String::new()),
             Failure::Timeout,
             Failure::Broken("reset".into()),
             answered(ErrorKind::NoLeader),
@@ -107,11 +112,11 @@ mod tests {
 
     #[test]
     fn waits_grow_to_the_cap_and_end_with_the_budget() {
-        let wait = |attempt| wait_after(&Failure::Refused, attempt, Duration::ZERO, BUDGET);
+        let wait = |attempt| wait_after(&Failure::Refused(String::new()), attempt, Duration::ZERO, BUDGET);
         assert_eq!(wait(1), Some(Duration::from_millis(25)));
         assert_eq!(wait(2), Some(Duration::from_millis(50)));
         assert_eq!(wait(1_000_000), Some(WAIT_MAX));
-        assert_eq!(wait_after(&Failure::Refused, 1, BUDGET, BUDGET), None);
-        assert_eq!(wait_after(&Failure::Refused, 1, Duration::ZERO, Duration::ZERO), None);
+        assert_eq!(wait_after(&Failure::Refused(String::new()), 1, BUDGET, BUDGET), None);
+        assert_eq!(wait_after(&Failure::Refused(String::new()), 1, Duration::ZERO, Duration::ZERO), None);
     }
 }

@@ -2,13 +2,18 @@
 //!
 //! A value checks its limits when it is made. Parse names, keys and prices from text, as in `"GameStart".parse()?` and
 //! `"15.99".parse::<Cents>()?`. Amounts of money are whole cents, and print with two decimals.
+//!
+//! A later version may add fields, so begin a request with `new` or `default`, and then set its fields. A later server may
+//! send new kinds of errors, types of events and states of baskets; they arrive as the variant `Other`.
 
 pub use bazaar_protocol::{
-    ApiError, Attempt, ClusterNumber as Cursor, CommitStatus, ErrorKind,
+    ApiError, ClusterNumber as Cursor, CommitStatus, ErrorKind,
     api::{
         BatchResult, ErrorBody, KeyOutcome as KeyResult, KeyedTradeBody, LeaderView as Leader, OrderView as Order,
         RejectionView as Rejection, StockView as Stock, TradeBatchBody, TradeBody, TradeReceipt,
-        admin::{InventoryStock, ListingReceipt as StockChange},
+        admin::{
+            InventoryStock, ListingAction as StockAction, ListingBody as StockChangeBody, ListingReceipt as StockChange,
+        },
         baskets::{
             BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView as Basket, ConfirmBody, LineBody,
             PositionView as Position, PricedLineView as PricedLine, ReturnBody,
@@ -18,16 +23,17 @@ pub use bazaar_protocol::{
     error::LineError,
 };
 pub use bazaar_shop::{
-    AccountId, Cents, IdempotencyKey, KeyScope, Listing, ListingChange, Quantity, Reference, Sellers, Side, StockName,
-    Timestamp,
+    AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, Sellers, Side, StockName, Timestamp,
     basket::BasketState,
     feed::{EventType, UnitChange},
-    operation::{QuantityChange, ReturnedLine, Since, Update},
-    values::{InvalidValue, Total},
+    operation::{ReturnedLine, Since},
+    values::{InvalidValue, OtherName, Total},
 };
+use serde::{Deserialize, Serialize};
 
 /// What a token permits.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Token {
     /// `None` if the request has needed no token.
     pub name: Option<String>,
@@ -38,7 +44,8 @@ pub struct Token {
 }
 
 /// Selects the orders of a list. The default selects all, oldest first.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct OrderFilter {
     pub name: Option<StockName>,
     pub account: Option<AccountId>,
@@ -50,7 +57,8 @@ pub struct OrderFilter {
 }
 
 /// Selects the open holds of a list. The default selects all.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketFilter {
     pub account: Option<AccountId>,
     /// The name of the token that has made the hold. This needs the scope `admin`.
@@ -60,7 +68,8 @@ pub struct BasketFilter {
 }
 
 /// Selects the events of a list. The default selects all.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct EventFilter {
     pub name: Option<StockName>,
     pub account: Option<AccountId>,

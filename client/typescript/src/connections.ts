@@ -6,11 +6,45 @@ import { Agent, ProxyAgent, type Dispatcher } from "undici";
 /** A frontend itself retries for 10 seconds, and a stream sends something every 2. */
 const SILENCE_MS_MAX = 15_000;
 const CONNECT_MS_MAX = 2_000;
+const CALLS_IN_FLIGHT_MAX = 64;
+
+/** Limits the calls in flight. Each has a connection, so without a limit they could use up the program's files. */
+export class Slots {
+  #free = CALLS_IN_FLIGHT_MAX;
+  /** In the order of their arrival. */
+  readonly #waiting = new Set<() => void>();
+
+  /** Waits for a free slot. Returns false, and takes none, if the signal aborts first. */
+  async take(signal?: AbortSignal) {
+    if (this.#free > 0) {
+      this.#free--;
+      return true;
+    }
+    return new Promise<boolean>((resolve) => {
+      const finish = (hasSlot: boolean) => {
+        this.#waiting.delete(admit);
+        signal?.removeEventListener("abort", abort);
+        resolve(hasSlot);
+      };
+      const admit = () => finish(true);
+      const abort = () => finish(false);
+      this.#waiting.add(admit);
+      signal?.addEventListener("abort", abort);
+    });
+  }
+
+  release() {
+    const [admit] = this.#waiting;
+    if (admit) admit();
+    else this.#free++;
+  }
+}
 
 export class Frontend {
   readonly url: string;
-  /** It opens as many connections as there are requests, so open streams block no call. */
-  readonly dispatcher: Dispatcher;
+  readonly calls: Dispatcher;
+  /** Streams have their own connections, so they block no call. */
+  readonly streams: Dispatcher;
   /** Whether requests could be read on the network: they have no TLS, and leave this machine. */
   readonly isExposed: boolean;
   hasResponded = false;
@@ -29,9 +63,13 @@ export class Frontend {
     const connect = { ca, timeout: CONNECT_MS_MAX, autoSelectFamily: true };
     const timeouts = { headersTimeout: SILENCE_MS_MAX, bodyTimeout: SILENCE_MS_MAX };
     const uri = proxyFor(parsed);
-    this.dispatcher = uri
-      ? new ProxyAgent({ ...timeouts, uri, requestTls: connect })
-      : new Agent({ ...timeouts, connect });
+    const dispatcher = (connections?: number) =>
+      uri
+        ? new ProxyAgent({ ...timeouts, connections, uri, requestTls: connect })
+        : new Agent({ ...timeouts, connections, connect });
+    // undici frees a connection a moment after its call has ended. Without this limit, the next call would open another.
+    this.calls = dispatcher(CALLS_IN_FLIGHT_MAX);
+    this.streams = dispatcher();
   }
 }
 

@@ -67,7 +67,12 @@ export type ListOptions<Names extends Name = never, Cursor = number> = Options<N
 export type StreamOptions = Options<"after" | "account" | "clusterId", string | number>;
 type AnyOptions = AllOptions<string | number>;
 
-/** A client of a cluster. Money is a string such as `"15.99"`, in requests and in responses. */
+/**
+ * A client of a cluster. Money is a string such as `"15.99"`, in requests and in responses.
+ *
+ * At most 64 calls are in flight. Further calls wait, and that counts towards their `signal` and `retrySeconds`.
+ * Streams do not count.
+ */
 export class Bazaar {
   readonly #transport: Transport;
 

@@ -28,6 +28,6 @@ function exact(name: string, value: unknown) {
   if (typeof value === "number" && !Number.isFinite(value))
     throw new TypeError(`${name}: expected a number, got ${value}`);
   if (!MONEY.has(name) || typeof value !== "string") return value;
-  if (!/^\d+(\.\d\d?)?$/.test(value)) throw new TypeError(`${name}: expected at most two decimals, got "${value}"`);
+  if (!/^-?\d+(\.\d\d?)?$/.test(value)) throw new TypeError(`${name}: expected at most two decimals, got "${value}"`);
   return new LosslessNumber(value);
 }

@@ -5,9 +5,9 @@ export interface ResponseInfo {
   /** Whether an earlier request with this key has decided the outcome. That can be an attempt of the same call. */
   replayed: boolean;
   /** Save it with order numbers and versions, and send it back with them. A restored cluster uses them again. */
-  clusterId: string | undefined;
+  clusterId?: string;
   /** Of a stock, for `ifMatch` and `ifNoneMatch`. */
-  etag: string | undefined;
+  etag?: string;
   /** With names in lower case. */
   headers: Record<string, string>;
 }
@@ -23,7 +23,9 @@ export function responseInfo(result: object): ResponseInfo {
 
 export function infoOf(requestId: string, headers: Record<string, string> = {}): ResponseInfo {
   const replayed = headers["idempotency-replayed"] === "true";
-  return { requestId, replayed, clusterId: headers["x-cluster-id"], etag: headers.etag, headers };
+  const { "x-cluster-id": clusterId, etag } = headers;
+  // JSON drops a field that is undefined, so a stored copy would differ.
+  return { requestId, replayed, ...(clusterId && { clusterId }), ...(etag && { etag }), headers };
 }
 
 export function withInfo<T extends object>(data: T, info: ResponseInfo): T {

@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { request as open } from "undici";
 
-import type { Frontend } from "./connections.js";
+import { Slots, type Frontend } from "./connections.js";
 import { BazaarError, FeedReset, Rejected, UnknownOutcome } from "./errors.js";
 import { decode } from "./json.js";
 import { infoOf } from "./response.js";
@@ -42,6 +42,7 @@ class Failure {
 }
 
 export class Transport {
+  readonly #slots = new Slots();
   preferred: Frontend;
 
   constructor(
@@ -56,14 +57,19 @@ export class Transport {
   /** The body is undefined if a successful response has no JSON. */
   async send(request: Request) {
     const call = new Call(this, request);
-    for (;;) {
-      try {
-        const { statusCode, body, info } = await call.attempt();
-        const text = await body.text();
-        return { body: statusCode === 200 && !request.accept ? decode(text) : undefined, info };
-      } catch (error) {
-        await call.retryOrThrow(error);
+    if (!(await this.#slots.take(request.signal))) call.throwIfAborted("too many other calls were in flight");
+    try {
+      for (;;) {
+        try {
+          const { statusCode, body, info } = await call.attempt();
+          const text = await body.text();
+          return { body: statusCode === 200 && !request.accept ? decode(text) : undefined, info };
+        } catch (error) {
+          await call.retryOrThrow(error);
+        }
       }
+    } finally {
+      this.#slots.release();
     }
   }
 
@@ -121,7 +127,7 @@ class Call {
     const opening = open(`${frontend.url}${path}?${new URLSearchParams(given(query))}`, {
       method: key ? "POST" : "GET",
       headers: given({ ...headers, Authorization: this.transport.authorization, "X-Request-Id": this.#id }),
-      dispatcher: frontend.dispatcher,
+      dispatcher: accept === "text/event-stream" ? frontend.streams : frontend.calls,
       body,
       signal,
     });
@@ -147,7 +153,7 @@ class Call {
     const inTurn = [...frontends.slice(start), ...frontends.slice(0, start)];
     // Also if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
     this.transport.preferred = inTurn[0];
-    this.#throwIfAborted();
+    this.throwIfAborted("no response has arrived");
     const untried = inTurn.find((frontend) => !this.#failures.has(frontend));
     const next = untried ?? inTurn.find((frontend) => this.#failures.get(frontend)?.cure === "time");
     const askedMs = untried ? 0 : 1_000 * (Number(failure.headers?.["retry-after"]) || 0);
@@ -155,20 +161,21 @@ class Call {
     if (!next || (!untried && performance.now() + pause > this.#retryUntil)) throw this.#error(failure);
     warn(`${this.#frontend.url}${this.request.path}: ${failure.reason}; retrying (request ${this.#id})`);
     this.#frontend = next;
-    await sleep(pause, undefined, { signal: this.request.signal }).catch(() => this.#throwIfAborted());
+    await sleep(pause, undefined, { signal: this.request.signal }).catch(() => this.throwIfAborted(failure.reason));
     this.#pause = Math.min(2 * this.#pause, PAUSE_MS_MAX);
   }
 
   /** Aborting does not take a change back, so its caller needs the key. */
-  #throwIfAborted() {
+  throwIfAborted(situation: string) {
     const { signal, key } = this.request;
-    if (signal?.aborted && key) throw new UnknownOutcome(key, String(signal.reason), infoOf(this.#id));
-    signal?.throwIfAborted();
+    if (!signal?.aborted) return;
+    if (!key) throw signal.reason;
+    throw new UnknownOutcome(key, `${this.#frontend.url}: ${situation}; ${signal.reason}`, infoOf(this.#id));
   }
 
   #error({ reason, cure, mayHaveHappened, error, headers }: Failure) {
     const { key } = this.request;
-    const details = [error ? reason : `${this.#frontend.url}: ${reason}`, infoOf(this.#id, headers), error] as const;
+    const details = [`${this.#frontend.url}: ${reason}`, infoOf(this.#id, headers), error] as const;
     // A reused key is a mistake of the caller, whose other request may well have succeeded.
     if (!key || error?.kind === "key_reused") return new BazaarError(...details);
     if (error?.outcome === "not_applied" && cure === "nothing") return new Rejected(...details);
@@ -182,6 +189,7 @@ class Call {
 function untilAborted<T>(work: Promise<T>, signal?: AbortSignal) {
   return new Promise<T>((resolve, reject) => {
     const abort = () => reject(signal?.reason);
+    if (signal?.aborted) abort();
     signal?.addEventListener("abort", abort);
     work.then(resolve, reject).finally(() => signal?.removeEventListener("abort", abort));
   });

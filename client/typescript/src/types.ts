@@ -99,28 +99,19 @@ export interface components {
             /** @description With false, the units are not added to the stock, for example because they are broken. Default: true. */
             restock?: boolean;
         };
-        /**
-         * @description The state of a basket. All but `held` are final.
-         * @enum {string}
-         */
-        BasketState: "held" | "confirmed" | "cancelled" | "expired";
+        /** @description The state of a basket. All but `held` are final. */
+        BasketState: ("held" | "confirmed" | "cancelled" | "expired") | (string & {});
         BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["BatchError"];
         /** @description The confirmation of a hold. */
         ConfirmBody: {
             /** @description The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open. */
             total?: components["schemas"]["Total"];
         };
-        /**
-         * @description The kind of an error, for programs to compare.
-         * @enum {string}
-         */
-        ErrorKind: "invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "basket_changed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed";
-        Event: components["schemas"]["OrderEvent"] | components["schemas"]["HoldEvent"] | components["schemas"]["StockEvent"];
-        /**
-         * @description What an event says has happened.
-         * @enum {string}
-         */
-        EventType: "order" | "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired" | "stock_changed";
+        /** @description The kind of an error, for programs to compare. */
+        ErrorKind: ("invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "basket_changed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed") | (string & {});
+        Event: components["schemas"]["OrderEvent"] | components["schemas"]["HoldEvent"] | components["schemas"]["StockEvent"] | components["schemas"]["LaterEvent"];
+        /** @description What an event says has happened. */
+        EventType: ("order" | "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired" | "stock_changed") | (string & {});
         /**
          * @description The idempotency key of a trade. Requests with the same key happen at most once.
          * @example 0192f0c4-6d1e-7a3b-9f1e-2c5d8e4b7a60
@@ -555,6 +546,23 @@ export interface components {
             /** @enum {string} */
             type: "stock_changed";
         };
+        /** @description An event that a later server has added. Its `type` is a name that this package does not know. */
+        LaterEvent: {
+            account?: components["schemas"]["AccountId"];
+            /** @description One for each stock that the event is about. */
+            changes: components["schemas"]["UnitChange"][];
+            /**
+             * Format: int64
+             * @description 1, 2, 3, … without gaps.
+             */
+            number: number;
+            reference?: components["schemas"]["Reference"];
+            time: components["schemas"]["Time"];
+            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            token?: string;
+            /** @enum {string} */
+            type: "(a later type)";
+        };
         ListStockBody: {
             /** @enum {string} */
             action: "list";
@@ -713,6 +721,7 @@ export type UnitChange = components['schemas']['UnitChange'];
 export type OrderEvent = components['schemas']['OrderEvent'];
 export type HoldEvent = components['schemas']['HoldEvent'];
 export type StockEvent = components['schemas']['StockEvent'];
+export type LaterEvent = components['schemas']['LaterEvent'];
 export type ListStockBody = components['schemas']['ListStockBody'];
 export type RepriceStockBody = components['schemas']['RepriceStockBody'];
 export type RestockStockBody = components['schemas']['RestockStockBody'];

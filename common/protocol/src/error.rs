@@ -6,88 +6,88 @@ use bazaar_shop::{
     values::{Cents, InvalidValue},
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{ReplicaId, limits::MESSAGE_BYTES_MAX};
 
-/// The kind of an error, for programs to compare.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ErrorKind {
-    InvalidRequest,
-    /// The request has no token, or an unknown or expired one.
-    Unauthenticated,
-    /// The token or the certificate does not permit the request.
-    Forbidden,
-    /// The path does not exist.
-    NotFound,
-    MethodNotAllowed,
-    PayloadTooLarge,
-    HeaderTooLarge,
-    UnsupportedMediaType,
-    /// The request took too long to arrive.
-    RequestTimeout,
-    StockNotFound,
-    OrderNotFound,
-    KeyNotFound,
-    /// A buy of more than is available.
-    InsufficientQuantity,
-    /// A sell that exceeds the stock's maximum quantity.
-    QuantityLimit,
-    AlreadyListed,
-    TooManyStocks,
-    /// The price is worse than the trade's limit price.
-    PriceLimit,
-    /// The stock does not have the version that the trade requires.
-    StockChanged,
-    /// Some replicas run an earlier version that cannot store this request.
-    Upgrading,
-    /// Another trade used the same idempotency key.
-    KeyReused,
-    NotLeader,
-    NoLeader,
-    NoQuorum,
-    /// The membership change does not fit the current members.
-    MembershipConflict,
-    /// Another membership change is in progress, or the replica has not caught up.
-    MembershipBusy,
-    /// The leader could not transfer its leadership.
-    TransferFailed,
-    Overloaded,
-    /// The catalog does not respond, or cannot guarantee a current value.
-    CatalogUnavailable,
-    /// The trade may or may not have happened. A retry with the same key is safe.
-    OutcomeUnknown,
-    /// The request was meant for another cluster or replica.
-    WrongCluster,
-    /// A bug in this service.
-    Internal,
-    BasketNotFound,
-    /// At least one line of the basket failed; `lines` names them all.
-    BasketRejected,
-    HoldExpired,
-    BasketCancelled,
-    BasketConfirmed,
-    BasketChanged,
-    /// A return of more than is left of the order.
-    ReturnLimit,
-    /// The stock's rules need an account.
-    AccountRequired,
-    /// The account would own and hold more than the stock's `max_per_account`.
-    AccountLimit,
-    /// The account sells or returns more than it owns.
-    InsufficientPosition,
-    /// The stock has `sellers = "nobody"`.
-    SellingDisabled,
-    /// A stock with open holds cannot be removed.
-    StockHeld,
-    TooManyHolds,
-    /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
-    NoSpace,
-    /// The stock takes no buys, sells or new holds until it is opened.
-    StockClosed,
+bazaar_shop::open_enum! {
+    /// The kind of an error, for programs to compare.
+    pub enum ErrorKind {
+        InvalidRequest = "invalid_request",
+        /// The request has no token, or an unknown or expired one.
+        Unauthenticated = "unauthenticated",
+        /// The token or the certificate does not permit the request.
+        Forbidden = "forbidden",
+        /// The path does not exist.
+        NotFound = "not_found",
+        MethodNotAllowed = "method_not_allowed",
+        PayloadTooLarge = "payload_too_large",
+        HeaderTooLarge = "header_too_large",
+        UnsupportedMediaType = "unsupported_media_type",
+        /// The request took too long to arrive.
+        RequestTimeout = "request_timeout",
+        StockNotFound = "stock_not_found",
+        OrderNotFound = "order_not_found",
+        KeyNotFound = "key_not_found",
+        /// A buy of more than is available.
+        InsufficientQuantity = "insufficient_quantity",
+        /// A sell that exceeds the stock's maximum quantity.
+        QuantityLimit = "quantity_limit",
+        AlreadyListed = "already_listed",
+        TooManyStocks = "too_many_stocks",
+        /// The price is worse than the trade's limit price.
+        PriceLimit = "price_limit",
+        /// The stock does not have the version that the trade requires.
+        StockChanged = "stock_changed",
+        /// Some replicas run an earlier version that cannot store this request.
+        Upgrading = "upgrading",
+        /// Another trade used the same idempotency key.
+        KeyReused = "key_reused",
+        NotLeader = "not_leader",
+        NoLeader = "no_leader",
+        NoQuorum = "no_quorum",
+        /// The membership change does not fit the current members.
+        MembershipConflict = "membership_conflict",
+        /// Another membership change is in progress, or the replica has not caught up.
+        MembershipBusy = "membership_busy",
+        /// The leader could not transfer its leadership.
+        TransferFailed = "transfer_failed",
+        Overloaded = "overloaded",
+        /// The catalog does not respond, or cannot guarantee a current value.
+        CatalogUnavailable = "catalog_unavailable",
+        /// The trade may or may not have happened. A retry with the same key is safe.
+        OutcomeUnknown = "outcome_unknown",
+        /// The request was meant for another cluster or replica.
+        WrongCluster = "wrong_cluster",
+        /// A bug in this service.
+        Internal = "internal",
+        BasketNotFound = "basket_not_found",
+        /// At least one line of the basket failed; `lines` names them all.
+        BasketRejected = "basket_rejected",
+        HoldExpired = "hold_expired",
+        BasketCancelled = "basket_cancelled",
+        BasketConfirmed = "basket_confirmed",
+        BasketChanged = "basket_changed",
+        /// A return of more than is left of the order.
+        ReturnLimit = "return_limit",
+        /// The stock's rules need an account.
+        AccountRequired = "account_required",
+        /// The account would own and hold more than the stock's `max_per_account`.
+        AccountLimit = "account_limit",
+        /// The account sells or returns more than it owns.
+        InsufficientPosition = "insufficient_position",
+        /// The stock has `sellers = "nobody"`.
+        SellingDisabled = "selling_disabled",
+        /// A stock with open holds cannot be removed.
+        StockHeld = "stock_held",
+        TooManyHolds = "too_many_holds",
+        /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
+        NoSpace = "no_space",
+        /// The stock takes no buys, sells or new holds until it is opened.
+        StockClosed = "stock_closed",
+    }
 }
 
+#[doc(hidden)]
 impl ErrorKind {
     /// The HTTP status code of a response with this kind of error.
     pub fn status(self) -> u16 {
@@ -126,7 +126,7 @@ impl ErrorKind {
             Self::WrongCluster | Self::NotLeader => 421,
             Self::KeyReused => 422,
             Self::HeaderTooLarge => 431,
-            Self::Internal => 500,
+            Self::Internal | Self::Other(_) => 500,
             Self::NoLeader
             | Self::NoQuorum
             | Self::MembershipBusy
@@ -138,58 +138,6 @@ impl ErrorKind {
         }
     }
 
-    /// The name of this kind in JSON, such as `stock_not_found`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::InvalidRequest => "invalid_request",
-            Self::Unauthenticated => "unauthenticated",
-            Self::Forbidden => "forbidden",
-            Self::NotFound => "not_found",
-            Self::MethodNotAllowed => "method_not_allowed",
-            Self::PayloadTooLarge => "payload_too_large",
-            Self::HeaderTooLarge => "header_too_large",
-            Self::UnsupportedMediaType => "unsupported_media_type",
-            Self::RequestTimeout => "request_timeout",
-            Self::StockNotFound => "stock_not_found",
-            Self::OrderNotFound => "order_not_found",
-            Self::KeyNotFound => "key_not_found",
-            Self::InsufficientQuantity => "insufficient_quantity",
-            Self::QuantityLimit => "quantity_limit",
-            Self::AlreadyListed => "already_listed",
-            Self::TooManyStocks => "too_many_stocks",
-            Self::PriceLimit => "price_limit",
-            Self::StockChanged => "stock_changed",
-            Self::Upgrading => "upgrading",
-            Self::KeyReused => "key_reused",
-            Self::NotLeader => "not_leader",
-            Self::NoLeader => "no_leader",
-            Self::NoQuorum => "no_quorum",
-            Self::MembershipConflict => "membership_conflict",
-            Self::MembershipBusy => "membership_busy",
-            Self::TransferFailed => "transfer_failed",
-            Self::Overloaded => "overloaded",
-            Self::CatalogUnavailable => "catalog_unavailable",
-            Self::OutcomeUnknown => "outcome_unknown",
-            Self::WrongCluster => "wrong_cluster",
-            Self::Internal => "internal",
-            Self::BasketNotFound => "basket_not_found",
-            Self::BasketRejected => "basket_rejected",
-            Self::HoldExpired => "hold_expired",
-            Self::BasketCancelled => "basket_cancelled",
-            Self::BasketConfirmed => "basket_confirmed",
-            Self::BasketChanged => "basket_changed",
-            Self::ReturnLimit => "return_limit",
-            Self::AccountRequired => "account_required",
-            Self::AccountLimit => "account_limit",
-            Self::InsufficientPosition => "insufficient_position",
-            Self::SellingDisabled => "selling_disabled",
-            Self::StockHeld => "stock_held",
-            Self::TooManyHolds => "too_many_holds",
-            Self::NoSpace => "no_space",
-            Self::StockClosed => "stock_closed",
-        }
-    }
-
     /// The value of `Retry-After`, for errors that are temporary.
     pub fn retry_after_secs(self) -> Option<u32> {
         if self.status() == 503 { Some(1) } else { None }
@@ -197,9 +145,9 @@ impl ErrorKind {
 }
 
 /// Whether a failed trade may have happened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Outcome))]
 #[serde(rename_all = "snake_case")]
-#[schema(as = Outcome)]
 pub enum CommitStatus {
     /// No attempt with this key and this trade has taken effect, or will.
     NotApplied,
@@ -224,8 +172,10 @@ impl Attempt {
 }
 
 /// An error, as in `{"error": {"code", "message", "kind", "outcome"}}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[error("{message}")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ApiError {
     /// The HTTP status.
     pub code: u16,
@@ -238,11 +188,11 @@ pub struct ApiError {
     pub outcome: Option<CommitStatus>,
     /// Between processes: the leader that the responding replica knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<u64>)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<u64>))]
     pub leader: Option<ReplicaId>,
     /// Between processes: the cluster of the responding process, for `wrong_cluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<String>))]
     pub cluster_id: Option<Box<str>>,
     /// For lookups: whether `consistency=stale` would get an older value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -259,7 +209,9 @@ pub struct ApiError {
 }
 
 /// Why a line of a basket failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LineError {
     /// The index in `lines`, from 0.
     pub index: usize,
@@ -273,6 +225,7 @@ pub struct LineError {
     pub price: Option<Cents>,
 }
 
+#[doc(hidden)]
 impl ApiError {
     /// Creates an error with the HTTP status of `kind`. A message longer than [`MESSAGE_BYTES_MAX`] is cut in the
     /// middle.
@@ -355,6 +308,7 @@ impl ApiError {
 }
 
 /// Builds the client's error for a rejection, with the available quantity or the current price as its own field.
+#[doc(hidden)]
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
         let mut error = Self::new(rejection.into(), rejection.to_string()).with_outcome(CommitStatus::NotApplied);
@@ -371,6 +325,7 @@ impl From<Rejection> for ApiError {
     }
 }
 
+#[doc(hidden)]
 impl From<Rejection> for ErrorKind {
     fn from(rejection: Rejection) -> Self {
         match rejection {
@@ -402,6 +357,7 @@ impl From<Rejection> for ErrorKind {
 }
 
 /// Builds the error `basket_rejected`, with one entry in `lines` for each line that has failed.
+#[doc(hidden)]
 impl From<RejectedLines> for ApiError {
     fn from(RejectedLines(lines): RejectedLines) -> Self {
         let message = match &lines[..] {
@@ -419,6 +375,7 @@ impl From<RejectedLines> for ApiError {
     }
 }
 
+#[doc(hidden)]
 impl From<InvalidValue> for ApiError {
     fn from(InvalidValue(message): InvalidValue) -> Self {
         Self::invalid(message)

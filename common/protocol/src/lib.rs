@@ -23,6 +23,12 @@
 //! - Binary messages carry no field names, so the order of fields and variants is part of the format.
 //! - The error of a failed trade says whether the trade may have happened ([`CommitStatus`]).
 //!
+//! # The feature `internal`
+//!
+//! This crate and `bazaar_shop` are published only because the client library `stock-bazaar` shows some of their types.
+//! The library turns the feature `internal` off, which leaves out what only our programs need, with its dependencies.
+//! The types that may grow are then `non_exhaustive`. Our programs keep the compiler's check that they handle every field.
+//!
 //! # An example
 //!
 //! A trade passes through these types:
@@ -41,24 +47,30 @@
 //! Read [`api::TradeBody`] and [`ApiError`] for the view of a client, and [`internal`] for that of the servers.
 
 pub mod api;
+#[cfg(feature = "internal")]
 pub mod config;
 pub mod connection;
+#[cfg(feature = "internal")]
 pub mod delay_budget;
 pub mod error;
+#[cfg(feature = "internal")]
 pub mod internal;
 pub mod limits;
+#[cfg(feature = "internal")]
 mod log_position;
+#[cfg(feature = "internal")]
 pub mod monotonic_time;
+#[cfg(feature = "internal")]
 pub mod query;
 mod replica_id;
+#[cfg(feature = "internal")]
 pub mod status;
 pub mod text;
 
 pub use crate::{
     api::cluster_number::ClusterNumber,
-    config::address::Address,
     error::{ApiError, Attempt, CommitStatus, ErrorKind},
-    log_position::LogPosition,
-    monotonic_time::MonotonicTime,
     replica_id::ReplicaId,
 };
+#[cfg(feature = "internal")]
+pub use crate::{config::address::Address, log_position::LogPosition, monotonic_time::MonotonicTime};

@@ -1,7 +1,6 @@
 //! Baskets as replicas store them (ADR 0019).
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{
     inventory::Rejection,
@@ -27,14 +26,14 @@ pub struct Basket {
     pub first_order: Option<u64>,
 }
 
-/// The state of a basket. All but `held` are final.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum BasketState {
-    Held,
-    Confirmed,
-    Cancelled,
-    Expired,
+crate::open_enum! {
+    /// The state of a basket. `confirmed`, `cancelled` and `expired` are final.
+    pub enum BasketState {
+        Held = "held",
+        Confirmed = "confirmed",
+        Cancelled = "cancelled",
+        Expired = "expired",
+    }
 }
 
 /// A line of an accepted basket.

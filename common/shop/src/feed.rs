@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{
     basket::PricedLine,
@@ -20,32 +19,17 @@ pub enum Event {
     Other(Box<OtherEvent>),
 }
 
-/// What an event says has happened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum EventType {
-    Order,
-    HoldMade,
-    HoldChanged,
-    /// Follows the orders of the hold.
-    HoldConfirmed,
-    HoldCancelled,
-    HoldExpired,
-    StockChanged,
-}
-
-impl EventType {
-    /// The name of this type in JSON, such as `hold_made`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Order => "order",
-            Self::HoldMade => "hold_made",
-            Self::HoldChanged => "hold_changed",
-            Self::HoldConfirmed => "hold_confirmed",
-            Self::HoldCancelled => "hold_cancelled",
-            Self::HoldExpired => "hold_expired",
-            Self::StockChanged => "stock_changed",
-        }
+crate::open_enum! {
+    /// What an event says has happened.
+    pub enum EventType {
+        Order = "order",
+        HoldMade = "hold_made",
+        HoldChanged = "hold_changed",
+        /// Follows the orders of the hold.
+        HoldConfirmed = "hold_confirmed",
+        HoldCancelled = "hold_cancelled",
+        HoldExpired = "hold_expired",
+        StockChanged = "stock_changed",
     }
 }
 
@@ -78,13 +62,16 @@ pub struct Progress {
 }
 
 /// What an event adds to the units of one stock. The sums over all events are the stock's `on_hand` and `held`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct UnitChange {
     pub name: StockName,
     pub on_hand: i64,
     pub held: i64,
 }
 
+#[doc(hidden)]
 impl UnitChange {
     /// How the held units of each stock change when a hold's lines go from `before` to `after`. Pass an empty `before`
     /// for a new hold, and an empty `after` for one that ends.

@@ -81,9 +81,12 @@
 //!
 //! Read [`inventory::Balances::check`], which is the rule for every trade, and then [`apply::Applier::apply`].
 
+#[cfg(feature = "internal")]
 pub mod apply;
 pub mod basket;
+#[cfg(feature = "internal")]
 pub mod codec;
+#[cfg(feature = "internal")]
 pub mod digest;
 pub mod feed;
 pub mod filter;

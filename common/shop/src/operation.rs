@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{
-    codec,
     limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLD_SECONDS_MAX},
     values::{AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp, Total},
     version::{self, ClusterVersion},
@@ -57,6 +55,7 @@ impl Operation {
 
     /// A hash of the request, which tells a retry from a different request with the same key. It covers what the client
     /// sent, and nothing that the service has added. It is stored, so it must never change for a given request.
+    #[cfg(feature = "internal")]
     pub fn fingerprint(&self) -> u64 {
         match self {
             // The numbers 1 to 4 below (and 0 for a trade) keep the hashes of different kinds of operations apart.
@@ -172,6 +171,7 @@ impl Trade {
 
     /// A hash of what the client has sent, which tells a retry from a different request. See
     /// [`Operation::fingerprint`].
+    #[cfg(feature = "internal")]
     pub fn fingerprint(&self) -> u64 {
         let Self {
             key: _,
@@ -286,13 +286,22 @@ pub enum BasketAction {
 }
 
 /// Units of one line of a basket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ReturnedLine {
     /// The index in the basket's `lines`, from 0.
-    #[schema(maximum = 2047)]
+    #[cfg_attr(feature = "internal", schema(maximum = 2047))]
     pub index: usize,
     pub quantity: Quantity,
+}
+
+impl ReturnedLine {
+    /// Names `quantity` units of the line with this index.
+    pub fn new(index: usize, quantity: Quantity) -> Self {
+        Self { index, quantity }
+    }
 }
 
 impl BasketAction {
@@ -364,7 +373,8 @@ pub enum Actor {
 }
 
 /// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. `nobody` still allows returns.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Sellers {
     #[default]
@@ -456,13 +466,14 @@ pub enum QuantityChange {
 }
 
 /// The stock as it was when it was counted. What has been sold or returned since then still counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Since {
     /// The change is rejected if a manager has changed the units after this version.
-    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+    #[cfg_attr(feature = "internal", schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64))]
     pub version: u64,
-    #[schema(maximum = 1_000_000_000_000_000_u64)]
+    #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64))]
     pub on_hand: u64,
 }
 
@@ -475,7 +486,8 @@ impl Listing {
 
 /// Hashes the fields of a request to the first eight bytes of BLAKE3. Each kind of operation passes its own `kind`, so
 /// that different operations with equal fields get different hashes.
+#[cfg(feature = "internal")]
 fn fingerprint(kind: u8, fields: &impl Serialize) -> u64 {
-    let hash = blake3::hash(&codec::encode(&(kind, fields)));
+    let hash = blake3::hash(&crate::codec::encode(&(kind, fields)));
     u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     basket::{Basket, RejectedLines},
     inventory::Rejection,
-    operation::{Operation, Trade},
+    operation::Trade,
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
 };
 
@@ -117,10 +117,11 @@ pub struct StoredOutcome {
     pub outcome: Outcome,
 }
 
+#[cfg(feature = "internal")]
 impl StoredOutcome {
     /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be decided
     /// differently by now. Any other operation is a mistake of the client, and changes nothing.
-    pub fn repeated_by(&self, operation: &Operation) -> Decision {
+    pub fn repeated_by(&self, operation: &crate::Operation) -> Decision {
         if self.fingerprint == operation.fingerprint() { Decision::Replayed(self.outcome) } else { Decision::KeyReused }
     }
 }

@@ -10,9 +10,9 @@ use axum::{
 use bazaar_protocol::{
     ErrorKind,
     api::{
-        Data, LookupQuery, OrderPage, OrderView, TradeBody,
+        Data, LookupQuery, OrderPage, OrderView, StockList, TradeBody,
         schemas::{order_example, stock_example},
-        stock_list::{StockList, StockPageQuery},
+        stock_list::StockPageQuery,
     },
     limits::TRADE_BODY_BYTES_MAX,
 };

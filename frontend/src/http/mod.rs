@@ -68,7 +68,7 @@ use axum::{
     response::Response,
     routing::get,
 };
-use bazaar_protocol::{ErrorKind, internal::headers};
+use bazaar_protocol::{ErrorKind, api::headers};
 use bazaar_server::{
     ApiFailure, Auth, HttpService, Routes, Tls,
     http::{

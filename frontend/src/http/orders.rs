@@ -12,9 +12,9 @@ use bazaar_protocol::{
     api::{
         Data, KeyOutcome, OrderPage, OrderView, RejectionView,
         baskets::{BasketReturn, BasketView},
+        headers,
         schemas::order_example,
     },
-    internal::headers,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{
         BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, ReadOrder,

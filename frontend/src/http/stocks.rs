@@ -10,14 +10,14 @@ use axum::{
 };
 use bazaar_protocol::{
     ApiError, Attempt, ErrorKind,
-    api::listings::{LISTING_ERRORS, Leader},
     api::{
         Data, LookupQuery, StockView,
-        admin::{ListingReceipt, ListingRequest},
+        admin::ListingReceipt,
+        headers,
+        listings::{LISTING_ERRORS, Leader, ListingRequest},
         schemas::stock_example,
         stock_list::StockPageQuery,
     },
-    internal::headers,
 };
 use bazaar_server::{
     ApiFailure, Query,

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, Attempt, ClusterNumber, CommitStatus, ErrorKind, internal::headers};
+use bazaar_protocol::{ApiError, Attempt, ClusterNumber, CommitStatus, ErrorKind, api::headers};
 use bazaar_server::{
     ApiFailure, Payload,
     http::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},

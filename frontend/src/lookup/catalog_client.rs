@@ -7,9 +7,9 @@ use std::{sync::Arc, time::Duration};
 use axum::http::{HeaderMap, HeaderValue};
 use bazaar_protocol::{
     Address, ApiError, ErrorKind,
-    api::{ErrorBody, stock_list::StockPage},
+    api::{ErrorBody, headers, stock_list::StockPage},
     config::ReadConsistency,
-    internal::{Fetch, Reading, headers},
+    internal::{Fetch, Reading},
     limits::INTERNAL_BODY_BYTES_MAX,
 };
 use bazaar_server::{

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Future, ops::Bound, pin::pin, sync::Arc
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    api::stock_list::{StockList, StockPage},
+    api::{StockList, stock_list::StockPage},
     limits::PAGE_STOCKS_MAX,
     query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };

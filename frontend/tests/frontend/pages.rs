@@ -1,7 +1,7 @@
 //! Lists that are longer than a page. A client that follows the cursors gets every item once, in order.
 
 use bazaar_protocol::{
-    api::stock_list::StockList,
+    api::StockList,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
     query::Query,
 };

@@ -12,9 +12,8 @@ use bazaar_protocol::{
     ApiError, Attempt, CommitStatus, ErrorKind,
     api::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
-        cluster_number::is_own, schemas::order_example, trade_result,
+        cluster_number::is_own, headers, schemas::order_example, trade_result,
     },
-    internal::headers,
     limits::{INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{OrderByNumber, OrdersAfter},
 };

@@ -2,7 +2,8 @@
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    internal::{ClientHello, StatusReport, ToReplica, headers},
+    api::headers,
+    internal::{ClientHello, StatusReport, ToReplica},
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
     query::{OrderByNumber, Query, TypedQuery},
 };

@@ -203,7 +203,7 @@ impl Pass<'_> {
             }
             // A cancelled or expired basket implies no orders and no hold. So an order or a hold that names such a
             // basket shows up as a difference.
-            BasketState::Cancelled | BasketState::Expired => {}
+            BasketState::Cancelled | BasketState::Expired | BasketState::Other(_) => {}
         }
     }
 

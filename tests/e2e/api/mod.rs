@@ -2,6 +2,7 @@
 
 mod bad_input;
 pub(crate) mod baskets;
+mod behaviours;
 mod exactly_once;
 mod large;
 mod packages;

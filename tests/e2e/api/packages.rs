@@ -9,15 +9,24 @@ use bazaar_harness::{
     process::{Process, program},
     project, wait_until,
 };
-use bazaar_server::security::auth::tokens::hash;
 
 use crate::browser::Browser;
 
 /// Each process is dead while the client makes this many trades.
 const TRADES: usize = 60;
 
+/// Installs the package into the folder `venv`.
+pub(super) const INSTALL_PYTHON: &str =
+    r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
+/// Installs the package, and compiles the programs in the current folder. It uses a copy, because npm builds in the folder
+/// of the package.
+pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
+    tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
+    echo '{"type": "module"}' >package.json; npm install --no-audit ./package
+    package/node_modules/.bin/tsc --strict --module nodenext --target es2022 --typeRoots package/node_modules/@types ./*.ts"#;
+
 /// Runs commands in the folder of the cluster, with the project in `$project`.
-fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
+pub(super) fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
     let bash = program("bash").context("bash not found")?;
     let (folder, project) = (cluster.folder().display(), project().display());
     let script = format!("cd '{folder}'; project='{project}'; export PYTHONDONTWRITEBYTECODE=1\n{commands}");
@@ -30,22 +39,11 @@ fn numbers(output: &str, word: &str) -> Vec<u64> {
     output.lines().filter_map(|line| line.strip_prefix(word)?.trim().parse().ok()).collect()
 }
 
-/// Adds the tokens with which the programs called `purchases` attack the checkout of a README.
-fn add_shop_tokens(cluster: &Cluster) -> Result<()> {
-    let entries = [("shop", "web"), ("shop", "worker"), ("other", "stranger")].map(|(name, token)| {
-        format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", hash(token))
-    });
-    let file = cluster.folder().join("tokens.toml");
-    fs::write(&file, [fs::read_to_string(&file)?, entries.concat()].concat())?;
-    Ok(())
-}
-
-/// `install` prepares the folder, `run` starts a program there without its extension, and `checkout` is the file for the
-/// code in the README of the package.
-async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
+/// `install` prepares the folder, `run` starts a program there without its extension, and `buy` is the file for the
+/// first code in the README of the package.
+async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
     let mut cluster = Cluster::prepare("")?.with_frontends(2);
     cluster.enable_tls_and_tokens()?;
-    add_shop_tokens(&cluster)?;
     cluster.launch_all().await?;
     let urls = [1, 2].map(|number| cluster.url_of(Name::Frontend(number)));
     let plain = Cluster::start().await?;
@@ -54,10 +52,12 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
     let code = readme.split(&format!("```{language}\n")).nth(1).and_then(|rest| rest.split("```").next());
     let code = code.context("the README has no code")?;
     let code = code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1");
-    fs::write(cluster.folder().join(checkout), code)?;
+    fs::write(cluster.folder().join(buy), code)?;
     wait_installed(shell(&cluster, "install", install)?).await?;
-    let printed = wait_success(shell(&cluster, "checkout", &run("checkout"))?).await?;
-    ensure!(plain.all_orders().await?.len() == 1, "the checkout of the README has not bought once:\n{printed}");
+    for _ in 0..2 {
+        let printed = wait_success(shell(&cluster, "buy", &run("buy"))?).await?;
+        ensure!(plain.all_orders().await?.len() == 1, "the code of the README has not bought once:\n{printed}");
+    }
     drop(plain);
 
     let mut client = shell(&cluster, "scenario", &format!("{} {}", run("scenario"), urls.join(" ")))?;
@@ -83,7 +83,6 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
         orders.iter().filter(|order| order["name"] == "S2").filter_map(|order| order["number"].as_u64()).collect();
     ensure!(numbers(&client.output(), "traded") == expected, "a trade happened twice or got a wrong response");
     ensure!(numbers(&client.output(), "followed") == expected, "the feed repeated or skipped an order");
-    wait_success(shell(&cluster, "purchases", &format!("{} {}", run("purchases"), cluster.url()))?).await?;
     Ok(())
 }
 
@@ -92,17 +91,16 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
     let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy fastapi
         awk '/^```/ { block += /python/; inside = /python/; next } inside && block == 2' "$project/client/python/README.md" >server.py
-        grep -q FastAPI server.py; venv/bin/mypy --strict checkout.py server.py
+        grep -q FastAPI server.py; venv/bin/mypy --strict buy.py server.py
         cp "$project"/client/python/tests/*.py ."#;
-    use_package("python", "checkout.py", install, |name| format!("exec venv/bin/python {name}.py")).await
+    use_package("python", "buy.py", install, |name| format!("exec venv/bin/python {name}.py")).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_clients_can_be_cancelled_and_closed_during_an_outage() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-    wait_installed(shell(&cluster, "install", install)?).await?;
+    wait_installed(shell(&cluster, "install", INSTALL_PYTHON)?).await?;
     let run = r#"exec venv/bin/python "$project/client/python/tests/asynchronous.py""#;
     wait_success(shell(&cluster, "asynchronous", &format!("{run} {}", cluster.url()))?).await.map(drop)
 }
@@ -110,14 +108,9 @@ async fn the_python_clients_can_be_cancelled_and_closed_during_an_outage() -> Re
 #[tokio::test]
 #[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
 async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    // From a copy, because npm builds in the folder of the package.
-    let install = r#"mkdir package; tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
-        echo '{"type": "module"}' >package.json; npm install --no-audit ./package; cp package/tests/scenario.ts .
-        sed '/^.. One purchase/,$d; s/^const bazaar/let bazaar/' checkout.ts | cat - package/tests/purchases.ts >purchases.ts
-        package/node_modules/.bin/tsc --strict --module nodenext --target es2022 \
-          --typeRoots package/node_modules/@types checkout.ts purchases.ts scenario.ts"#;
+    let install = format!(r#"cp "$project/client/typescript/tests/scenario.ts" .; {INSTALL_TYPESCRIPT}"#);
     let run = |name: &str| format!("exec node {name}.js");
-    use_package("typescript", "checkout.ts", install, run).await
+    use_package("typescript", "buy.ts", &install, run).await
 }
 
 #[tokio::test]
@@ -193,7 +186,7 @@ async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_anoth
 
 /// Waits for commands that download packages. pip and npm have their own timeouts and retries, which take minutes when a
 /// registry is slow.
-async fn wait_installed(mut process: Process) -> Result<()> {
+pub(super) async fn wait_installed(mut process: Process) -> Result<()> {
     let status = process.wait(Duration::from_secs(1_200)).await?;
     ensure!(status.success(), "the installation exited with {status}:\n{}", process.output());
     Ok(())

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{Cluster, Name, wait::WAIT_MAX, wait_until};
 use futures::{StreamExt, future::try_join_all};
 use parking_lot::Mutex;
-use stock_bazaar::{Bazaar, Error, Failure, new_key, types::*};
+use stock_bazaar::{Bazaar, Error, Start, new_key, types::*};
 use tokio::time::timeout;
 
 /// Each process is dead while the client makes this many trades.
@@ -46,7 +46,7 @@ fn rejection<T: std::fmt::Debug>(result: Result<T, Error>) -> Result<ApiError> {
 async fn the_rust_client_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
     let (mut cluster, bazaar) = start().await?;
     let (traded, followed, is_over) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), AtomicBool::new(false));
-    let mut feed = bazaar.stream_orders(None, None).await?;
+    let mut feed = bazaar.stream_orders(Start::Now, None).await?;
     let trade = async |side| {
         while !is_over.load(Ordering::Relaxed) {
             let order = bazaar.create_order(&new_key(), &TradeBody { side, ..buy(1)? }).await?;
@@ -96,7 +96,7 @@ async fn the_rust_client_survives_the_death_of_the_leader_and_of_frontends() -> 
 async fn a_rust_feed_from_now_misses_nothing_if_it_breaks_before_its_first_item() -> Result<()> {
     let (mut cluster, bazaar) = start().await?;
     bazaar.create_order(&new_key(), &buy(1)?).await?;
-    let mut feed = bazaar.stream_orders(None, None).await?.into_stream();
+    let mut feed = bazaar.stream_orders(Start::Now, None).await?.into_stream();
     cluster.kill(in_use(&cluster, &bazaar));
     let order = bazaar.create_order(&new_key(), &buy(1)?).await?;
     let (cursor, first) = timeout(WAIT_MAX, feed.next()).await?.context("the feed has ended")??;
@@ -136,10 +136,13 @@ async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<
 #[tokio::test]
 async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Result<()> {
     let (cluster, bazaar) = start().await?;
-    let mut events = bazaar.stream_events(None, None).await?;
+    let mut events = bazaar.stream_events(Start::Now, None).await?;
     // This name and this account need escaping in a path and in a query.
     let (name, account): (StockName, AccountId) = ("A/B &+".parse()?, "a&b+c/d".parse()?);
-    bazaar.change_stock(&Listing::new(new_key(), name, ListingChange::list("2.50".parse()?, 10))).await?;
+    let list = StockChangeBody::new(name, StockAction::List);
+    bazaar
+        .change_stock(&new_key(), &StockChangeBody { price: Some("2.50".parse()?), quantity: Some(10), ..list })
+        .await?;
     ensure!(timeout(WAIT_MAX, events.next()).await??.kind == EventType::StockChanged);
     let stock = bazaar.get_stock(name).await?;
     let etag = stock.etag.as_deref().context("no ETag")?;
@@ -187,7 +190,7 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     let orders = [orders.take(1).await?, orders.all().await?].concat();
     ensure!(orders.iter().map(|order| order.number).eq([3, 2]), "{orders:?}");
     let of_account = EventFilter { account: Some(account.clone()), ..EventFilter::default() };
-    let mut feed = bazaar.stream_events(Some("0@another".parse()?), Some(&account)).await?;
+    let mut feed = bazaar.stream_events(Start::After("0@another".parse()?), Some(&account)).await?;
     ensure!(matches!(timeout(WAIT_MAX, feed.next()).await?, Err(Error::FeedReset(_))));
     ensure!(timeout(WAIT_MAX, feed.next()).await?? == bazaar.list_events(&of_account).take(1).await?[0]);
 
@@ -202,6 +205,6 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     ensure!(bazaar.get_description().await?["openapi"].is_string());
     let stranger = Bazaar::builder([cluster.url()]).authority(cluster.certificate("authority.pem")).token("wrong");
     let error = stranger.build()?.create_order(&new_key(), &trade).await.unwrap_err();
-    ensure!(matches!(&error, Error::Failed(Failure::Api(it)) if it.kind == ErrorKind::Unauthenticated), "{error:?}");
+    ensure!(matches!(error, Error::Failed(_)) && error.kind() == Some(ErrorKind::Unauthenticated), "{error:?}");
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name};
-use bazaar_protocol::{api::stock_list::StockList, text::url_encoded};
+use bazaar_protocol::{api::StockList, text::url_encoded};
 use serde_json::json;
 
 /// A stocks file is CSV or TOML, whatever its name.

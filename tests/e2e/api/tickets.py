@@ -4,6 +4,7 @@ tickets and their shipping, and that every customer has paid the amount that the
 packages.rs runs this with the URL of a frontend and that of the catalog, and kills leaders meanwhile.
 """
 
+import dis
 import itertools
 import os
 import re
@@ -14,40 +15,49 @@ import sys
 import time
 import traceback
 from collections import Counter
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 from unittest.mock import patch
 
+import checkout
+import payments
 import shop
-from checkout import SHIPPING, Checkout
-from payments import Payments, run_sql
+from payments import run_sql
+from purchases import Purchases
 from stock_bazaar import Bazaar, Rejected, ResponseInfo
 
 # More than any step executes.
 LINES_MAX = 200
 EXAMPLE = os.path.dirname(shop.__file__)
 bazaar, catalog = Bazaar(sys.argv[1], retry_seconds=120), Bazaar(sys.argv[2], retry_seconds=120)
-payments = Payments(Path("payments.sqlite"))
-checkout = Checkout(bazaar, payments, Path("shop.sqlite"), 3600)
-app = shop.create_app(checkout)
+checkout.bazaar = bazaar
+purchases = Purchases(Path("shop.sqlite"))
+app = shop.create_app(purchases)
+forbidden = Rejected("another token", ResponseInfo("", {}), {"kind": "forbidden"})
 shown = {}
+# Each killed process adds the file and the line that it was about to run.
+KILLED_AT = Path("killed-at.txt")
 
 
 class Buyer:
     def __init__(self):
         self.browser, self.attempt = app.test_client(), secrets.token_hex(12)
         self.browser.set_cookie("visitor", self.attempt)
-        self.account = shop.account_of(self.attempt)
+        self.account, self.replaces = shop.account_of(self.attempt), ""
 
     def click(self, action, card="good"):
-        response = self.browser.post(f"/purchases/{self.attempt}/{action}", data={"quantity": 2, "card": card})
-        assert response.status_code == 303, response
+        form = {"quantity": 2, "card": card, "replaces": self.replaces}
+        response = self.browser.post(f"/purchases/{self.attempt}/{action}", data=form)
+        assert response.status_code == 303 and "problem" not in response.location, response
 
     def read(self, pattern):
         return wait_until(lambda: re.search(pattern, self.browser.get("/").text))
 
     def purchase(self):
-        return checkout.purchases(self.account)[0]
+        return purchases.of(self.account)[0]
 
 
 def wait_until(condition):
@@ -66,6 +76,8 @@ def in_new_process(step, buyer, last_line=None):
 
     def trace(frame, event, _):
         if event == "line" and next(lines) == last_line:
+            with KILLED_AT.open("a") as file:
+                print(os.path.basename(frame.f_code.co_filename), frame.f_lineno, file=file)
             os.kill(os.getpid(), signal.SIGKILL)
         # A statement of SQL is atomic, so the lines before and after it are enough.
         return trace if frame.f_code.co_filename.startswith(EXAMPLE) and frame.f_code is not run_sql.__code__ else None
@@ -99,6 +111,15 @@ def pay_and_leave(card):
     return lambda buyer: payments.pay(buyer.purchase().payment.id, card)
 
 
+def go_back(buyer):
+    buyer.replaces = buyer.read(r'name="replaces" value="(\w+)"')[1]
+    buyer.attempt = secrets.token_hex(12)
+
+
+def support_refunds(buyer):
+    payments.refund(buyer.purchase().payment)
+
+
 def change_hold(buyer):
     lines = [{"name": "Ticket", "type": "buy", "quantity": 5}]
     bazaar.change_basket(buyer.purchase().basket["id"], {"lines": lines})
@@ -117,20 +138,34 @@ def box_office(quantity):
 
 
 def ask_and_crash(buyer):
-    run_sql(checkout.file, "UPDATE purchases SET refund = 'asked' WHERE attempt = ?", buyer.attempt)
+    run_sql(purchases.file, "UPDATE purchases SET refund = 'asked' WHERE attempt = ?", buyer.attempt)
 
 
 def work(_):
-    checkout.work()
+    purchases.work()
+
+
+def notice_to_another_token(buyer):
+    """A worker whose token has another name cannot confirm the hold. It must not refund the payment."""
+    with patch.object(bazaar, "confirm_basket", side_effect=forbidden), suppress(Rejected):
+        checkout.finish_purchase(buyer.purchase().payment)
+        raise AssertionError("the notice was acknowledged")
+
+
+def notice_of_an_earlier_cluster(buyer):
+    payment = buyer.purchase().payment
+    with suppress(RuntimeError):
+        checkout.finish_purchase(replace(payment, status="paid", metadata={**payment.metadata, "attempt": "another"}))
+        raise AssertionError("the basket of another purchase was confirmed")
 
 
 def is_idle():
     notices = run_sql(payments.file, "SELECT id FROM payments WHERE notice_due NOT NULL")
-    return not notices and not run_sql(checkout.file, "SELECT attempt FROM purchases WHERE refund = 'asked'")
+    return not notices and not run_sql(purchases.file, "SELECT attempt FROM purchases WHERE refund = 'asked'")
 
 
 # A hold takes a second to expire, so these buyers wait together.
-late = [Buyer() for _ in range(70)]
+late = [Buyer() for _ in range(100)]
 for buyer in late:
     reserve(buyer)
     shorten_hold(buyer)
@@ -142,7 +177,14 @@ STORIES = [
     (new, [reserve], click("pay"), "sold"),
     (new, [reserve, click("pay")], click("refund"), "ended"),
     (new, [reserve, pay_and_leave("good")], work, "sold"),
-    (new, [reserve, pay_and_leave("declined")], work, "ended"),
+    (new, [reserve, pay_and_leave("declined")], work, "held"),
+    (new, [reserve, click("pay", "declined")], click("pay"), "sold"),
+    (new, [reserve, click("pay")], click("reserve"), "sold"),
+    (new, [reserve, pay_and_leave("good")], notice_to_another_token, "sold"),
+    (new, [reserve], notice_of_an_earlier_cluster, "held"),
+    (new, [reserve, go_back], click("reserve"), "held"),
+    (new, [reserve, click("pay"), support_refunds], work, "ended"),
+    (new, [reserve, pay_and_leave("good"), support_refunds], work, "ended"),
     (new, [reserve, change_hold, pay_and_leave("good")], work, "ended"),
     (late, [await_expiry, pay_and_leave("good")], work, "ended"),
     (new, [reserve, click("pay"), box_office(1), ask_and_crash], work, "ended"),
@@ -163,17 +205,22 @@ for buyers, earlier, step, state in STORIES:
         # Every other step is repeated twice at once. The other buyers never come back, and depend on the worker.
         if line % 2:
             assert not any([was_killed(pid) for pid in [in_new_process(step, buyer) for _ in range(2)]])
-        wait_until(lambda: checkout.work() or is_idle())
+        wait_until(lambda: purchases.work() or is_idle())
+        assert len(list(bazaar.list_baskets(account=buyer.account))) <= 1
         assert not (line % 2 or step is work) or buyer.purchase().state == state, (line, buyer.purchase())
     else:
         raise AssertionError("a step has more lines than were tried")
 assert interrupted > 0
+for function in [checkout.start_purchase, checkout.finish_purchase]:
+    body = {line for _, line in dis.findlinestarts(function.__code__)} - {None, function.__code__.co_firstlineno}
+    spared = {f"checkout.py {line}" for line in body} - set(KILLED_AT.read_text().splitlines())
+    assert not spared, f"no process was killed at {spared}"
 
 # The box office has taken all tickets back. And the worker runs as a program of its own.
 returned, absent = Buyer(), Buyer()
 for step in [reserve, click("pay"), box_office(2), click("refund"), click("refund")]:
     step(returned)
-returned.read("returned the tickets")
+returned.read("tickets are returned")
 reserve(absent)
 pay_and_leave("good")(absent)
 command = [sys.executable, shop.__file__, "--only", "worker", "--data", ".", "--url", sys.argv[1]]
@@ -185,45 +232,47 @@ with subprocess.Popen(command) as worker:
 assert absent.purchase().state == "sold"
 
 kept, owned = Counter(), Counter()
-charges = {id: Decimal(amount) for id, amount in run_sql(payments.file, "SELECT id, amount FROM charges")}
-refunds = {id: Decimal(amount) for id, amount in run_sql(payments.file, "SELECT id, amount FROM refunds")}
+sql = "SELECT id, cents, status FROM payments WHERE status IN ('paid', 'refunded')"
+charges = {id: Decimal(cents) / 100 for id, cents, _ in run_sql(payments.file, sql)}
+refunds = {id: charges[id] for id, _, status in run_sql(payments.file, sql) if status == "refunded"}
 assert all(amount == shown[id] for id, amount in charges.items())
-for account, id in run_sql(checkout.file, "SELECT account, payment FROM purchases"):
+for account, id in run_sql(purchases.file, "SELECT account, payment FROM purchases"):
     kept[account] += charges.get(id, 0) - refunds.get(id, 0)
 for order in bazaar.list_orders(name="Ticket"):
     owned[order["account"]] += order["price"] * order["quantity"] * (1 if order["type"] == "buy" else -1)
-shipping = Counter({account: SHIPPING for account in +owned})
+shipping = Counter({account: Decimal(checkout.SHIPPING_CENTS) / 100 for account in +owned})
 assert kept == owned + shipping and kept.total() == sum(charges.values()) - sum(refunds.values())
 
 # A worker whose token has another name may not return the tickets. It must leave the request to the other processes.
 ask_and_crash(absent)
-forbidden = Rejected("another token", ResponseInfo("", {}), {"kind": "forbidden"})
 with patch.object(bazaar, "return_basket", side_effect=forbidden):
-    checkout.work()
+    purchases.work()
 assert absent.purchase().state == "returning"
 
 # A customer who has sold a ticket gets a message and no refund, and the shop stops trying.
 catalog.change_stock({"action": "set", "name": "Ticket", "sellers": "owners"})
 bazaar.create_order({"name": "Ticket", "type": "sell", "quantity": 1, "account": absent.account})
-wait_until(lambda: checkout.work() or is_idle())
+wait_until(lambda: purchases.work() or is_idle())
 absent.read("cannot take these tickets back")
-assert not absent.purchase().payment.refunded
+assert absent.purchase().payment.paid
 
-# A payment that was refunded before its notice arrived buys nothing.
+# The orders of a payment are handed out until it is refunded.
 buyer = Buyer()
 reserve(buyer)
 pay_and_leave("good")(buyer)
-payments.refund(buyer.purchase().payment.id)
-checkout.work()
-assert buyer.purchase().basket["state"] == "cancelled"
+payment = buyer.purchase().payment
+assert checkout.finish_purchase(payment) == buyer.purchase().basket["orders"] != []
+assert checkout.finish_purchase(replace(payment, status="refunded")) == []
 
-# A hold that somebody else has changed and confirmed is not refunded.
+# A customer changes a cart that has the last tickets. The old form arrives once more, and cancels nothing.
 buyer = Buyer()
+catalog.change_stock({"action": "set", "name": "Ticket", "quantity": 2})
 reserve(buyer)
-change_hold(buyer)
-bazaar.confirm_basket(buyer.purchase().basket["id"])
-buyer.click("pay")
-buyer.click("refund")
-assert buyer.purchase().state == "paying"
+first = buyer.attempt
+go_back(buyer)
+reserve(buyer)
+assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) is None
+expires = datetime.fromisoformat(buyer.purchase().basket["expires"]).timestamp()
+assert buyer.purchase().state == "held" and round(expires - buyer.purchase().payment.closes) == 5 * 60
 print(f"kills: {dict(kills)}; {interrupted} left work undone; {len(charges)} charges, {len(refunds)} refunds")
 print(f"kept {kept.total()}, tickets worth {owned.total()}, shipping {shipping.total()}")

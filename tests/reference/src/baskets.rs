@@ -113,6 +113,7 @@ impl Model {
             BasketState::Confirmed => self.reserve(EventType::HoldConfirmed, key, &basket, &basket.lines, &[]),
             BasketState::Cancelled => self.reserve(EventType::HoldCancelled, key, &basket, &basket.lines, &[]),
             BasketState::Expired => self.reserve(EventType::HoldExpired, key, &basket, &basket.lines, &[]),
+            BasketState::Other(_) => unreachable!("only clients meet this state"),
         }
         self.baskets[id as usize - 1] = basket;
     }
@@ -198,6 +199,7 @@ impl Model {
             }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled),
+            (BasketState::Other(_), _) => unreachable!("only clients meet this state"),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired),
         }
         if !failing.is_empty() {

@@ -8,10 +8,10 @@ use bazaar_protocol::{
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
         admin::{Finding, Inventory, ListingReceipt, Transfer},
+        headers,
         leases::FrontendStatus,
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
-    internal::headers,
     status::raft_view::{EntryView, RaftView},
 };
 use bazaar_server::{Caller, dns};
@@ -225,7 +225,7 @@ pub async fn change_stock(
     cluster: Option<&str>,
 ) -> Result<Reply<ListingReceipt>, Failure> {
     let process = client(caller, &[base.to_owned()]).map_err(|error| Failure::Broken(error.to_string()))?;
-    Ok(process.of_cluster(cluster).change_stock(listing).await?)
+    Ok(process.of_cluster(cluster).change_stock(&listing.key, &listing.into()).await?)
 }
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.

@@ -10,7 +10,7 @@ use crate::output::{
 /// Says what failed and what to do next. `url` is the process that did not answer as expected.
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     match failure {
-        Failure::Refused => {
+        Failure::Refused(_) => {
             format!("cannot connect to {url}; start a cluster with {}, or check --url", advice::quoted("cluster start"))
         }
         Failure::Timeout => format!("no response from {url} in time; see {}", advice::quoted("status")),
@@ -49,7 +49,7 @@ fn next_step(error: &ApiError) -> Option<String> {
         ErrorKind::BasketNotFound => Some(format!("list the open holds with {}", advice::quoted("basket holds"))),
         ErrorKind::StockClosed => Some(format!("its manager can open it with {}", advice::quoted("stocks open"))),
         ErrorKind::AccountRequired => Some("use --account".into()),
-        kind if matches!(kind.status(), 503 | 507) => Some(format!("see {}", advice::quoted("status"))),
+        _ if matches!(error.code, 503 | 507) => Some(format!("see {}", advice::quoted("status"))),
         _ => None,
     }
 }

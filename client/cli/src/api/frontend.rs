@@ -207,6 +207,7 @@ pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Fa
 
 /// Turns a failed request to the frontend into the error of a command. The error has a message that says what to do
 /// next, and the exit code that fits the failure.
-pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
-    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
+pub fn explained(frontend: &Frontend, failure: &(impl Clone + Into<Failure>)) -> anyhow::Error {
+    let failure = failure.clone().into();
+    CliError::caused_by(&failure, sentence(frontend.url(), &failure)).into()
 }

@@ -15,7 +15,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use bazaar_protocol::{api::ErrorBody, internal::headers::IDEMPOTENCY_KEY, text::url_encoded};
+use bazaar_protocol::{
+    api::{ErrorBody, headers::IDEMPOTENCY_KEY},
+    text::url_encoded,
+};
 use bazaar_server::{connection::Connection, security::tls::Connector};
 use bazaar_shop::{Side, StockName};
 use bytes::Bytes;

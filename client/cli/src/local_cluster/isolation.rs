@@ -69,7 +69,7 @@ impl LocalCluster {
             Ok(health) if health.isolated => {}
             // The replica is not isolated, or it refuses connections because it has just started. Neither needs
             // healing.
-            Ok(_) | Err(Failure::Refused) => return Ok(None),
+            Ok(_) | Err(Failure::Refused(_)) => return Ok(None),
             Err(failure) => {
                 bail!(CliError::new(Exit::Unavailable, format!("cannot ask {name} ({failure}); try again")))
             }

@@ -89,7 +89,7 @@ impl From<&Failure> for Exit {
     /// Chooses the exit code of a command that ends because of this failed request.
     fn from(failure: &Failure) -> Self {
         match failure {
-            Failure::Refused | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
+            Failure::Refused(_) | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
             Failure::Api(error) => Self::from(error),
             // A proxy answers with these statuses when it cannot reach the frontend, so a later attempt may succeed.
             Failure::Foreign { status: 502..=504, .. } => Self::Unavailable,
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_failed_request_determines_the_code_also_below_a_context() {
         let code = |failure: Failure| Exit::of(&Err::<(), _>(failure).context("what failed").unwrap_err());
-        assert_eq!(code(Failure::Refused), Exit::Unavailable);
+        assert_eq!(code(Failure::Refused(String::new())), Exit::Unavailable);
         assert_eq!(code(answered(ErrorKind::NoQuorum)), Exit::Unavailable);
         assert_eq!(code(answered(ErrorKind::OutcomeUnknown)), Exit::Unknown);
         assert_eq!(code(answered(ErrorKind::InsufficientQuantity)), Exit::Refused);

@@ -1,23 +1,25 @@
 //! The JSON bodies with which operators read and change stocks, and move the leadership.
 
 use bazaar_shop::{
-    Listing, ListingChange, Reference, Stock,
-    operation::{QuantityChange, Sellers, Since, Update},
-    values::{Cents, IdempotencyKey, RequestedPrice, StockName},
+    Reference, Stock,
+    operation::{Sellers, Since},
+    values::{Cents, IdempotencyKey, StockName},
 };
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{ReplicaId, api::StockView};
+use super::{StockView, not_null};
+use crate::ReplicaId;
 
 /// A stock that may have been removed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct InventoryStock {
     pub name: StockName,
     pub price: Cents,
     pub quantity: u64,
     pub trade_volume: u64,
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub version: u64,
     pub on_hand: u64,
     pub open: bool,
@@ -31,6 +33,7 @@ pub struct InventoryStock {
     pub max_per_account: Option<u64>,
 }
 
+#[doc(hidden)]
 impl From<&Stock> for InventoryStock {
     fn from(stock: &Stock) -> Self {
         let Stock { name, price, on_hand, trade_volume, version, held, sellers, max_quantity, max_per_account, .. } =
@@ -72,7 +75,8 @@ impl InventoryStock {
 }
 
 /// A replica's `GET /admin/inventory`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct Inventory {
     /// The stocks are as of this log index.
     pub log_index: u64,
@@ -81,162 +85,103 @@ pub struct Inventory {
     pub stocks: Vec<InventoryStock>,
 }
 
-/// A change of a stock.
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(tag = "action", rename_all = "lowercase")]
-#[schema(as = StockChangeBody)]
-pub enum ListingRequest {
-    List {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-        #[schema(value_type = RequestedPrice)]
-        price: Cents,
-        #[schema(maximum = 1_000_000_000_000_000_u64)]
-        quantity: u64,
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_quantity: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        sellers: Option<Sellers>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_per_account: Option<u64>,
-    },
-    Reprice {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-        #[schema(value_type = RequestedPrice)]
-        price: Cents,
-    },
-    Restock {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        quantity: u64,
-    },
-    Remove {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-    },
-    /// Subtracts from the units on hand, even below those that are held.
-    Lower {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        quantity: u64,
-        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
-        version: Option<u64>,
-    },
-    /// Changes the given fields together. Null removes a maximum.
-    Set {
-        key: Option<IdempotencyKey>,
-        reference: Option<Reference>,
-        name: StockName,
-        #[schema(value_type = Option<RequestedPrice>)]
-        price: Option<Cents>,
-        /// The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
-        /// It can be less than is held.
-        #[schema(maximum = 1_000_000_000_000_000_u64)]
-        on_hand: Option<u64>,
-        /// With `on_hand`: the stock as it was when it was counted.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(nullable = false)]
-        since: Option<Since>,
-        /// False closes the stock.
-        open: Option<bool>,
-        /// In place of `on_hand`: what can be bought now, without held units.
-        #[schema(maximum = 1_000_000_000_000_000_u64)]
-        quantity: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_quantity: Option<Option<u64>>,
-        sellers: Option<Sellers>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_per_account: Option<Option<u64>>,
-        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
-        version: Option<u64>,
-    },
+/// What a change does with its stock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub enum ListingAction {
+    /// Puts a new or removed stock on the market. Needs `price` and `quantity`, and takes the rules.
+    List,
+    /// Needs `price`.
+    Reprice,
+    /// Adds `quantity` to the units on hand.
+    Restock,
+    /// Takes the stock off the market.
+    Remove,
+    /// Subtracts `quantity` from the units on hand, even below those that are held. Takes `version`.
+    Lower,
+    /// Changes all given fields together.
+    Set,
 }
 
-impl From<&Listing> for ListingRequest {
-    /// Builds the JSON body with which a client asks for this change of a stock.
-    fn from(listing: &Listing) -> Self {
-        let Listing { key, name, change, reference } = listing.clone();
-        let key = Some(key);
-        match change {
-            ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => Self::List {
-                key,
-                reference,
-                name,
-                price,
-                quantity,
-                max_quantity,
-                sellers: Some(sellers),
-                max_per_account,
-            },
-            ListingChange::Reprice { price } => Self::Reprice { key, reference, name, price },
-            ListingChange::Restock { quantity } => Self::Restock { key, reference, name, quantity },
-            ListingChange::Remove => Self::Remove { key, reference, name },
-            ListingChange::Update(Update {
-                price,
-                quantity,
-                max_quantity,
-                sellers,
-                max_per_account,
-                open,
-                version,
-            }) => {
-                // Lowering a stock is an action of its own in JSON. Every other update is the action `set`.
-                let (quantity, on_hand, since) = match quantity {
-                    Some(QuantityChange::Lower(quantity)) => {
-                        return Self::Lower { key, reference, name, quantity, version };
-                    }
-                    Some(QuantityChange::Available(quantity)) => (Some(quantity), None, None),
-                    Some(QuantityChange::Count { on_hand, since }) => (None, Some(on_hand), since),
-                    None => (None, None, None),
-                };
-                Self::Set {
-                    key,
-                    reference,
-                    name,
-                    price,
-                    on_hand,
-                    since,
-                    open,
-                    quantity,
-                    max_quantity,
-                    sellers,
-                    max_per_account,
-                    version,
-                }
-            }
+/// A change of a stock. It has the fields of all actions, so that an error can say which ones the chosen action needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct ListingBody {
+    /// For clients that cannot set the header `Idempotency-Key`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<IdempotencyKey>,
+    pub name: StockName,
+    pub action: ListingAction,
+    pub price: Option<Cents>,
+    /// For `Set`: what can be bought now, without held units.
+    pub quantity: Option<u64>,
+    /// A rule. `Some(None)` removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
+    pub max_quantity: Option<Option<u64>>,
+    /// A rule.
+    pub sellers: Option<Sellers>,
+    /// A rule. `Some(None)` removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
+    pub max_per_account: Option<Option<u64>>,
+    /// The change is rejected unless the stock has this version.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    pub version: Option<u64>,
+    /// The result of a count: the units that exist and are not sold, including held ones.
+    pub on_hand: Option<u64>,
+    /// With `on_hand`: the stock as it was when it was counted.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    pub since: Option<Since>,
+    /// False closes the stock.
+    pub open: Option<bool>,
+    /// Your own text for the event.
+    pub reference: Option<Reference>,
+}
+
+/// Deserializes a field for which null has a meaning. Null becomes `Some(None)`, while a missing field stays `None`.
+fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+impl ListingBody {
+    /// Begins a change. Then set the fields that the action needs.
+    pub fn new(name: StockName, action: ListingAction) -> Self {
+        Self {
+            key: None,
+            name,
+            action,
+            price: None,
+            quantity: None,
+            max_quantity: None,
+            sellers: None,
+            max_per_account: None,
+            version: None,
+            on_hand: None,
+            since: None,
+            open: None,
+            reference: None,
         }
     }
 }
 
 /// An applied change of a stock.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = StockChange)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = StockChange))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ListingReceipt {
     pub name: StockName,
     /// The stock's version after the change.
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub stock_version: u64,
     /// How many more units are held than exist. Whoever confirms first gets those that do.
     pub shortfall: u64,
 }
 
 /// What a replica's audit has found about one invariant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct Finding {
     pub invariant: String,
     /// The number of baskets, open holds, returned orders or positions.
@@ -246,10 +191,11 @@ pub struct Finding {
 }
 
 /// A transfer of the leadership.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
     /// The id of the new leader.
-    #[schema(value_type = u64)]
+    #[cfg_attr(feature = "internal", schema(value_type = u64))]
     pub to: ReplicaId,
 }

@@ -1,24 +1,24 @@
 //! The JSON bodies of baskets, returns and accounts.
 
+#[cfg(feature = "internal")]
+use bazaar_shop::values::RequestedPrice;
 use bazaar_shop::{
     basket::{Basket, BasketState, PricedLine},
     operation::{BasketAction, Line, NewBasket, ReturnedLine},
-    values::{
-        AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
-        Total,
-    },
+    values::{AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, Side, StockName, Timestamp, Total},
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::not_null;
 
 /// Trades that happen together or not at all.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketBody {
     /// Decided in order, so lines with the same stock add up.
-    #[schema(min_items = 1, max_items = 2048)]
+    #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048))]
     pub lines: Vec<LineBody>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
@@ -27,12 +27,18 @@ pub struct BasketBody {
     pub reference: Option<Reference>,
     /// Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, maximum = 604_800, nullable = false))]
     pub hold_seconds: Option<u32>,
 }
 
 impl BasketBody {
+    /// A basket that trades at once, without an account or a reference.
+    pub fn new(lines: Vec<LineBody>) -> Self {
+        Self { lines, ..Self::default() }
+    }
+
     /// Turns this body into the operation for the log, with the request's idempotency key.
+    #[doc(hidden)]
     pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
         let Self { lines, account, reference, hold_seconds } = self;
         let lines = lines.into_iter().map(Line::from).collect();
@@ -41,9 +47,10 @@ impl BasketBody {
 }
 
 /// A buy or a sell in a basket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Line))]
 #[serde(deny_unknown_fields)]
-#[schema(as = Line)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LineBody {
     pub name: StockName,
     #[serde(rename = "type")]
@@ -51,11 +58,11 @@ pub struct LineBody {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
     /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
 }
 
@@ -66,6 +73,7 @@ impl LineBody {
     }
 }
 
+#[doc(hidden)]
 impl From<LineBody> for Line {
     fn from(LineBody { name, side, quantity, limit_price, price }: LineBody) -> Self {
         Self { name, side, quantity, limit_price, price }
@@ -73,10 +81,11 @@ impl From<LineBody> for Line {
 }
 
 /// A basket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Basket)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Basket))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketView {
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub id: u64,
     pub state: BasketState,
     pub lines: Vec<PricedLineView>,
@@ -97,6 +106,7 @@ pub struct BasketView {
     pub key: IdempotencyKey,
 }
 
+#[doc(hidden)]
 impl BasketView {
     /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token has made the
     /// basket, its key is replaced by a placeholder.
@@ -110,32 +120,36 @@ impl BasketView {
 }
 
 /// A page of open holds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct BasketPage {
     /// The baskets, sorted by id.
     pub data: Vec<BasketView>,
     /// The value of `after` for the next page, or null on the last page.
-    #[schema(required)]
+    #[cfg_attr(feature = "internal", schema(required))]
     pub next_after: Option<u64>,
 }
 
 /// A return.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ReturnBody {
     /// Default: all that has not been returned yet.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub quantity: Option<Quantity>,
     /// With false, the units are not added to the stock, for example because they are broken. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub restock: Option<bool>,
 }
 
 /// A line of an accepted basket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = PricedLine)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = PricedLine))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PricedLineView {
     pub name: StockName,
     #[serde(rename = "type")]
@@ -145,6 +159,7 @@ pub struct PricedLineView {
     pub price: Cents,
 }
 
+#[doc(hidden)]
 impl From<PricedLine> for PricedLineView {
     fn from(PricedLine { name, side, quantity, price, has_own_price: _ }: PricedLine) -> Self {
         Self { name, side, quantity, price }
@@ -152,30 +167,42 @@ impl From<PricedLine> for PricedLineView {
 }
 
 /// The confirmation of a hold.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ConfirmBody {
     /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub total: Option<Total>,
 }
 
+impl ConfirmBody {
+    /// Confirms a hold only if it has this total.
+    pub fn new(total: Total) -> Self {
+        Self { total: Some(total) }
+    }
+}
+
 /// A change of a hold. It needs at least one field.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketChangeBody {
     /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
     /// A price that a manager has set is not kept: send it again.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048, nullable = false))]
     pub lines: Option<Vec<LineBody>>,
     /// The new deadline, counted from now.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, maximum = 604_800, nullable = false))]
     pub hold_seconds: Option<u32>,
 }
 
+#[doc(hidden)]
 impl From<BasketChangeBody> for BasketAction {
     fn from(BasketChangeBody { lines, hold_seconds }: BasketChangeBody) -> Self {
         Self::Change { lines: lines.map(|lines| lines.into_iter().map(Line::from).collect()), hold_seconds }
@@ -183,21 +210,25 @@ impl From<BasketChangeBody> for BasketAction {
 }
 
 /// A return of lines of a basket.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketReturnBody {
     /// Default: all that has not been returned yet.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048, nullable = false))]
     pub lines: Option<Vec<ReturnedLine>>,
     /// With false, the units are not added to the stock, for example because they are broken. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub restock: Option<bool>,
 }
 
 /// The result of a return of a basket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketReturn {
     /// The new orders, one sell for each returned line.
     pub orders: Vec<u64>,
@@ -205,6 +236,7 @@ pub struct BasketReturn {
     pub total: Total,
 }
 
+#[doc(hidden)]
 impl BasketReturn {
     /// Builds the result of a return that has made `count` orders, numbered from `first`. The arguments are the fields
     /// of [`bazaar_shop::Outcome::Returned`].
@@ -214,17 +246,18 @@ impl BasketReturn {
 }
 
 /// An account, with a page of its positions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct AccountPage {
     pub data: AccountView,
     /// The value of `after` for the next page, or null on the last page.
-    #[schema(required)]
+    #[cfg_attr(feature = "internal", schema(required))]
     pub next_after: Option<StockName>,
 }
 
 /// An account.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Account)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Account))]
 pub struct AccountView {
     pub id: AccountId,
     /// Sorted by name, without the stocks of which the account has nothing.
@@ -232,8 +265,9 @@ pub struct AccountView {
 }
 
 /// What an account has of one stock.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Position)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Position))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PositionView {
     pub name: StockName,
     /// Bought minus sold and returned. It can be negative if anyone may sell the stock.

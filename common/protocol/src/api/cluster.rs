@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{frontends, leases};
+use super::{RESTORED_CLUSTER, frontends, leases};
 use crate::ReplicaId;
 
 /// The role of a replica.
@@ -298,10 +298,6 @@ pub struct BootstrapView {
     pub hears_catalog: bool,
 }
 
-/// The prefix of the id of a cluster that was restored from a backup. Such a cluster issues again the order numbers and
-/// versions that came after the backup, so they can mean something else than before.
-pub const RESTORED_CLUSTER: &str = "restored-";
-
 /// Whether an operator has restored or recovered `cluster` after `other` was created.
 pub fn is_restored_after(cluster: &str, other: &str) -> bool {
     // If both were restored, the ids are compared as text: that of the later restore sorts last.
@@ -311,27 +307,6 @@ pub fn is_restored_after(cluster: &str, other: &str) -> bool {
 /// The advice for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
 pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
      cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
-
-/// The current leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Leader)]
-pub struct LeaderView {
-    /// The id of the leader.
-    #[schema(value_type = u64, minimum = 1)]
-    pub leader: ReplicaId,
-    /// The address of its service listener, as `host:port`.
-    pub address: String,
-    /// The current Raft term.
-    pub term: u64,
-    /// Whether the leader accepts trades.
-    pub ready: bool,
-    /// The age of the newest message that a quorum has acknowledged, in milliseconds.
-    #[schema(required)]
-    pub quorum_ack_age_ms: Option<u64>,
-    /// The id of the cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
-}
 
 /// The digest of a replica's orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -3,6 +3,7 @@
 use std::{fmt, str::FromStr, sync::Arc};
 
 use bazaar_shop::values::InvalidValue;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::api::RESTORED_CLUSTER;
 
@@ -12,7 +13,7 @@ pub const NO_VERSION: u64 = 0;
 
 /// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
 /// another price. Written `7@CLUSTER`, or `7` if the cluster is unknown.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterNumber {
     pub number: u64,
     pub cluster: Option<Arc<str>>,
@@ -64,6 +65,18 @@ impl fmt::Display for ClusterNumber {
             Some(cluster) => write!(f, "{}@{cluster}", self.number),
             None => write!(f, "{}", self.number),
         }
+    }
+}
+
+impl Serialize for ClusterNumber {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ClusterNumber {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 

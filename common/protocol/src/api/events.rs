@@ -5,16 +5,16 @@ use bazaar_shop::{
     values::{AccountId, KeyScope, Reference, Timestamp},
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{OrderView, admin::InventoryStock};
 
 /// A change of stocks or of a hold. Events never change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Event)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Event))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct EventView {
     /// 1, 2, 3, … without gaps.
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub number: u64,
     pub time: Timestamp,
     #[serde(rename = "type")]
@@ -42,6 +42,7 @@ pub struct EventView {
     pub stock: Option<InventoryStock>,
 }
 
+#[doc(hidden)]
 impl EventView {
     /// Builds the JSON form of an event for a reader whose token is called `scope`. Unless `sees_all` is set, it hides
     /// the names of other tokens, and the reference of a manager's change.
@@ -81,11 +82,12 @@ impl EventView {
 }
 
 /// A page of events.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct EventPage {
     /// The events, sorted by number.
     pub data: Vec<EventView>,
     /// The value of `after` for the next page, or null on the last page.
-    #[schema(required)]
+    #[cfg_attr(feature = "internal", schema(required))]
     pub next_after: Option<u64>,
 }

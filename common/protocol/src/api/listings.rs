@@ -8,13 +8,14 @@ use bazaar_shop::{
     limits::STOCK_QUANTITY_MAX,
     operation::{QuantityChange, Since, Update},
     order::{Decision, Outcome},
+    values::RequestedPrice,
 };
-use serde::{Deserialize, Deserializer};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::{
-    admin::ListingReceipt,
+    admin::{ListingAction as Action, ListingBody, ListingReceipt},
     cluster_number::{NO_VERSION, is_own},
-    not_null,
 };
 use crate::{ApiError, ErrorKind};
 
@@ -39,44 +40,121 @@ pub trait Leader: Sync {
     fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    List,
-    Reprice,
-    Restock,
-    Remove,
-    Lower,
-    Set,
+/// A change of a stock.
+// Only a schema, which says what each action takes. Programs read and write a `ListingBody`.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(tag = "action", rename_all = "lowercase")]
+#[schema(as = StockChangeBody)]
+pub enum ListingRequest {
+    List {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+        #[schema(value_type = RequestedPrice)]
+        price: Cents,
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_quantity: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        sellers: Option<Sellers>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_per_account: Option<u64>,
+    },
+    Reprice {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+        #[schema(value_type = RequestedPrice)]
+        price: Cents,
+    },
+    Restock {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+    },
+    Remove {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+    },
+    /// Subtracts from the units on hand, even below those that are held.
+    Lower {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
+        version: Option<u64>,
+    },
+    /// Changes the given fields together. Null removes a maximum.
+    Set {
+        key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
+        name: StockName,
+        #[schema(value_type = Option<RequestedPrice>)]
+        price: Option<Cents>,
+        /// The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
+        /// It can be less than is held.
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        on_hand: Option<u64>,
+        /// With `on_hand`: the stock as it was when it was counted.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(nullable = false)]
+        since: Option<Since>,
+        /// False closes the stock.
+        open: Option<bool>,
+        /// In place of `on_hand`: what can be bought now, without held units.
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        quantity: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_quantity: Option<Option<u64>>,
+        sellers: Option<Sellers>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_per_account: Option<Option<u64>>,
+        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
+        version: Option<u64>,
+    },
 }
 
-/// The body of `POST /admin/stocks` as a server parses it. Clients write it as a [`crate::api::admin::ListingRequest`].
-/// This type accepts the fields of all actions, so that an error can say which fields the chosen action needs.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ListingBody {
-    pub key: Option<IdempotencyKey>,
-    pub name: StockName,
-    action: Action,
-    price: Option<Cents>,
-    quantity: Option<u64>,
-    #[serde(default, deserialize_with = "nullable")]
-    max_quantity: Option<Option<u64>>,
-    sellers: Option<Sellers>,
-    #[serde(default, deserialize_with = "nullable")]
-    max_per_account: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "not_null")]
-    version: Option<u64>,
-    on_hand: Option<u64>,
-    #[serde(default, deserialize_with = "not_null")]
-    since: Option<Since>,
-    open: Option<bool>,
-    pub reference: Option<Reference>,
-}
-
-/// Deserializes a field for which null has a meaning. Null becomes `Some(None)`, while a missing field stays `None`.
-fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    Option::deserialize(deserializer).map(Some)
+impl From<&Listing> for ListingBody {
+    /// Builds the body with which a client asks for this change. The key goes into a header.
+    fn from(listing: &Listing) -> Self {
+        let new = |action| Self { reference: listing.reference.clone(), ..Self::new(listing.name, action) };
+        match listing.change {
+            ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => Self {
+                price: Some(price),
+                quantity: Some(quantity),
+                max_quantity: Some(max_quantity),
+                sellers: Some(sellers),
+                max_per_account: Some(max_per_account),
+                ..new(Action::List)
+            },
+            ListingChange::Reprice { price } => Self { price: Some(price), ..new(Action::Reprice) },
+            ListingChange::Restock { quantity } => Self { quantity: Some(quantity), ..new(Action::Restock) },
+            ListingChange::Remove => new(Action::Remove),
+            ListingChange::Update(update) => {
+                let Update { price, quantity, max_quantity, sellers, max_per_account, open, version } = update;
+                let set = Self { price, max_quantity, sellers, max_per_account, open, version, ..new(Action::Set) };
+                match quantity {
+                    None => set,
+                    Some(QuantityChange::Available(quantity)) => Self { quantity: Some(quantity), ..set },
+                    Some(QuantityChange::Count { on_hand, since }) => Self { on_hand: Some(on_hand), since, ..set },
+                    Some(QuantityChange::Lower(by)) => Self { quantity: Some(by), version, ..new(Action::Lower) },
+                }
+            }
+        }
+    }
 }
 
 impl ListingBody {

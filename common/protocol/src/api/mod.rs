@@ -14,67 +14,82 @@
 
 pub mod admin;
 pub mod baskets;
+#[cfg(feature = "internal")]
 mod cluster;
 pub mod cluster_number;
 pub mod events;
+#[cfg(feature = "internal")]
 pub mod frontends;
+pub mod headers;
+#[cfg(feature = "internal")]
 pub mod leases;
+#[cfg(feature = "internal")]
 pub mod listings;
+#[cfg(feature = "internal")]
 pub mod schemas;
+#[cfg(feature = "internal")]
 pub mod stock_list;
 
+#[cfg(feature = "internal")]
+use bazaar_shop::values::RequestedPrice;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
+#[cfg(feature = "internal")]
 pub use self::cluster::*;
 use bazaar_shop::{
     inventory::Stock,
     operation::{Sellers, Trade},
     order::{Decision, Order, Outcome},
-    values::{
-        AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
-    },
+    values::{AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, Side, StockName, Timestamp},
 };
 
+#[cfg(feature = "internal")]
+use crate::query::ReadOrder;
 use crate::{
-    Attempt,
+    Attempt, ErrorKind, ReplicaId,
     error::{ApiError, LineError},
-    query::ReadOrder,
 };
+
+/// The prefix of the id of a cluster that was restored from a backup. Such a cluster issues again the order numbers and
+/// versions that came after the backup, so they can mean something else than before.
+pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// The response to a successful request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct Data<T> {
     pub data: T,
 }
 
 /// The response to a failed request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = ErrorResponse)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = ErrorResponse))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ErrorBody {
     pub error: ApiError,
 }
 
 /// A stock.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Stock)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Stock))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct StockView {
     pub name: StockName,
     /// The price per unit.
     pub price: Cents,
     /// The quantity available to buy: `on_hand` minus `held`, and never below 0.
-    #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
+    #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64, example = 100))]
     pub quantity: u64,
     /// The units that exist and are not sold. Held units count; sold ones do not, even before they are shipped.
-    #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
+    #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64, example = 100))]
     pub on_hand: u64,
     /// A stock that is not open takes no buys, sells or new holds.
     pub open: bool,
     /// The total quantity bought and sold. It stops counting at its maximum; trading continues.
-    #[schema(maximum = 1_000_000_000_000_000_u64, example = 0)]
+    #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64, example = 0))]
     pub trade_volume: u64,
     /// Increases by one with each order, each listing change, and each line of a hold that begins or ends.
-    #[schema(minimum = 1, example = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 1))]
     pub version: u64,
     /// The quantity that open holds have reserved. After a count, it can exceed `on_hand`.
     pub held: u64,
@@ -87,6 +102,7 @@ pub struct StockView {
     pub max_per_account: Option<u64>,
 }
 
+#[doc(hidden)]
 impl From<&Stock> for StockView {
     fn from(stock: &Stock) -> Self {
         Self {
@@ -105,8 +121,42 @@ impl From<&Stock> for StockView {
     }
 }
 
+/// Stocks in the order of their names.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = StockPage))]
+pub struct StockList {
+    pub data: Vec<StockView>,
+    /// Only in a page: the `after` of the next page, or null if this is the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<StockName>))]
+    pub next_after: Option<Option<StockName>>,
+}
+
+/// The current leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Leader))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct LeaderView {
+    /// The id of the leader.
+    #[cfg_attr(feature = "internal", schema(value_type = u64, minimum = 1))]
+    pub leader: ReplicaId,
+    /// The address of its service listener, as `host:port`.
+    pub address: String,
+    /// The current Raft term.
+    pub term: u64,
+    /// Whether the leader accepts trades.
+    pub ready: bool,
+    /// The age of the newest message that a quorum has acknowledged, in milliseconds.
+    #[cfg_attr(feature = "internal", schema(required))]
+    pub quorum_ack_age_ms: Option<u64>,
+    /// The id of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+}
+
 /// The query of a lookup.
-#[derive(Debug, Deserialize, IntoParams)]
+#[cfg(feature = "internal")]
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LookupQuery {
     /// `stale` accepts a possibly old value, marked by the header `X-Consistency`, if no current one is available.
@@ -114,15 +164,18 @@ pub struct LookupQuery {
     pub consistency: Option<Consistency>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
     Stale,
 }
 
 /// A trade.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct TradeBody {
     pub name: StockName,
     #[serde(rename = "type")]
@@ -130,11 +183,11 @@ pub struct TradeBody {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
     /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
     /// Your own text for the order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -152,6 +205,7 @@ impl TradeBody {
 
     /// Turns this body into the operation for the log. If `stock_version` is given, the trade is rejected unless the
     /// stock has that version.
+    #[doc(hidden)]
     pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
         let Self { name, side, quantity, limit_price, price, reference, account } = self;
         Trade {
@@ -171,8 +225,10 @@ impl TradeBody {
 }
 
 /// A trade with its idempotency key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct KeyedTradeBody {
     /// Ensures that the trade happens at most once, even if the client sends it again.
     pub key: IdempotencyKey,
@@ -182,15 +238,18 @@ pub struct KeyedTradeBody {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
     /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
     /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
+    #[cfg_attr(
+        feature = "internal",
+        schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)
+    )]
     pub stock_version: Option<u64>,
     /// Your own text for the order.
     pub reference: Option<Reference>,
@@ -198,6 +257,15 @@ pub struct KeyedTradeBody {
     pub account: Option<AccountId>,
 }
 
+impl KeyedTradeBody {
+    /// Gives a trade its key.
+    pub fn new(key: IdempotencyKey, trade: TradeBody) -> Self {
+        let TradeBody { name, side, quantity, limit_price, price, reference, account } = trade;
+        Self { key, name, side, quantity, limit_price, price, stock_version: None, reference, account }
+    }
+}
+
+#[doc(hidden)]
 impl From<KeyedTradeBody> for Trade {
     fn from(body: KeyedTradeBody) -> Self {
         let KeyedTradeBody { key, name, side, quantity, limit_price, price, stock_version, reference, account } = body;
@@ -215,27 +283,40 @@ pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deseriali
 }
 
 /// A batch of trades.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct TradeBatchBody {
-    #[schema(min_items = 1, max_items = 8192)]
+    #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 8192))]
     pub orders: Vec<KeyedTradeBody>,
 }
 
+impl TradeBatchBody {
+    /// A batch of 1 to 8,192 trades.
+    pub fn new(orders: Vec<KeyedTradeBody>) -> Self {
+        Self { orders }
+    }
+}
+
 /// An accepted trade in a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct TradeReceipt {
     /// The order number.
-    #[schema(minimum = 1, example = 7)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 7))]
     pub transaction_number: u64,
     /// The stock's version after the trade.
-    #[schema(minimum = 1, example = 12)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 12))]
     pub stock_version: u64,
 }
 
 /// The result of one trade in a batch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(untagged)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum BatchResult {
     Accepted(TradeReceipt),
     /// A rejected trade, or one with an unknown outcome.
@@ -266,14 +347,15 @@ pub fn trade_result(decision: &Decision) -> Result<TradeReceipt, ApiError> {
 }
 
 /// An order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Order)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Order))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct OrderView {
     /// Equal to `number`; only in the response to a trade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, example = 7)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 7))]
     pub transaction_number: Option<u64>,
-    #[schema(minimum = 1, example = 7)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 7))]
     pub number: u64,
     pub name: StockName,
     #[serde(rename = "type")]
@@ -282,7 +364,7 @@ pub struct OrderView {
     /// The price per unit at the time of the trade.
     pub price: Cents,
     /// The stock's version after this order.
-    #[schema(minimum = 1, example = 12)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1, example = 12))]
     pub stock_version: u64,
     /// When the leader received the trade.
     pub time: Timestamp,
@@ -307,6 +389,7 @@ pub struct OrderView {
     pub key: IdempotencyKey,
 }
 
+#[cfg(feature = "internal")]
 impl From<&ReadOrder> for OrderView {
     /// Builds the JSON form of an order for a client without a token.
     fn from(order: &ReadOrder) -> Self {
@@ -314,9 +397,11 @@ impl From<&ReadOrder> for OrderView {
     }
 }
 
+#[doc(hidden)]
 impl OrderView {
     /// Builds the JSON form of an order for a client whose token is called `scope`. If another token has made the
     /// order, its key is replaced by a placeholder.
+    #[cfg(feature = "internal")]
     pub fn seen_by(order: &ReadOrder, scope: Option<&KeyScope>) -> Self {
         Self { returned: (order.side == Side::Buy).then_some(order.returned), ..Self::in_event(order, scope) }
     }
@@ -345,22 +430,24 @@ impl OrderView {
 }
 
 /// A page of orders.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct OrderPage {
     /// The orders, sorted by number.
-    #[schema(max_items = 1000)]
+    #[cfg_attr(feature = "internal", schema(max_items = 1000))]
     pub data: Vec<OrderView>,
     /// The value of `after` for the next page, or null on the last page.
-    #[schema(required, minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(required, minimum = 1))]
     pub next_after: Option<u64>,
     /// With `order=desc`: the value of `before` for the next page, or null on the last page.
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub next_before: Option<u64>,
 }
 
 /// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum KeyOutcome {
     Order(OrderView),
     /// The basket that the request made, confirmed or cancelled, as it is now.
@@ -389,26 +476,26 @@ impl<'de> Deserialize<'de> for KeyOutcome {
             stock_version: Option<u64>,
         }
         // Keep the JSON text, and tell the variant by the fields that are present. Anything else must be an order.
-        let text = Box::<serde_json::value::RawValue>::deserialize(deserializer)?;
-        match serde_json::from_str(text.get()) {
+        let text = bazaar_shop::values::json_text(deserializer)?;
+        match serde_json::from_str(&text) {
             Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),
             Ok(Fields { rejection: Some(rejection), .. }) => Ok(Self::Rejected { rejection }),
             Ok(Fields { orders: Some(_), .. }) => {
-                serde_json::from_str(text.get()).map(Self::Returned).map_err(serde::de::Error::custom)
+                serde_json::from_str(&text).map(Self::Returned).map_err(serde::de::Error::custom)
             }
             Ok(Fields { number: None, stock_version: Some(stock_version), .. }) => Ok(Self::Listed { stock_version }),
-            _ => serde_json::from_str(text.get()).map(Self::Order).map_err(serde::de::Error::custom),
+            _ => serde_json::from_str(&text).map(Self::Order).map_err(serde::de::Error::custom),
         }
     }
 }
 
 /// The reason why a trade was rejected. A retry with the same key gets the same rejection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Rejection)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Rejection))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RejectionView {
     /// The kind of the error.
-    #[schema(value_type = crate::ErrorKind)]
-    pub kind: String,
+    pub kind: ErrorKind,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub available: Option<u64>,
@@ -421,6 +508,6 @@ pub struct RejectionView {
 impl<E: Into<ApiError>> From<E> for RejectionView {
     fn from(rejection: E) -> Self {
         let ApiError { kind, message, available, price, lines, .. } = rejection.into();
-        Self { kind: kind.as_str().into(), message, available, price, lines }
+        Self { kind, message, available, price, lines }
     }
 }

@@ -7,25 +7,14 @@ use bazaar_shop::{
     limits::STOCK_NAME_BYTES_MAX,
     values::{InvalidValue, StockName},
 };
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::{
-    api::StockView,
+    api::{StockList, StockView},
     limits::{PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
     text::url_encoded,
 };
-
-/// Stocks in the order of their names.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = StockPage)]
-pub struct StockList {
-    pub data: Vec<StockView>,
-    /// Only in a page: the `after` of the next page, or null if this is the last one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<StockName>)]
-    pub next_after: Option<Option<StockName>>,
-}
 
 impl StockList {
     /// Builds the list of all stocks that are not removed, without paging.

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ClusterNumber, ErrorKind, api::cluster_number::is_cluster_id, error::explain_serde, internal::headers as names,
+    ClusterNumber, ErrorKind, api::cluster_number::is_cluster_id, api::headers as names, error::explain_serde,
     limits::BODY_BYTES_PER_SECOND_MIN,
 };
 use bazaar_shop::IdempotencyKey;

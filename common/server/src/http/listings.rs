@@ -7,11 +7,12 @@ use axum::{
 };
 use bazaar_protocol::{
     Attempt,
+    api::headers as names,
     api::{
         Data,
-        listings::{Leader, ListingBody, execute},
+        admin::ListingBody,
+        listings::{Leader, execute},
     },
-    internal::headers as names,
     limits::TRADE_BODY_BYTES_MAX,
 };
 use bazaar_shop::{IdempotencyKey, Listing};

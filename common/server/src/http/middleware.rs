@@ -13,7 +13,7 @@ use axum::{
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, ErrorKind, internal::headers};
+use bazaar_protocol::{ApiError, ErrorKind, api::headers};
 use futures::FutureExt;
 use hyper::body::Incoming;
 use tower_service::Service;

@@ -10,8 +10,8 @@ use axum::{
 };
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    api::cluster_number::is_cluster_id,
-    internal::{Protocol, headers::CLUSTER_ID},
+    api::{cluster_number::is_cluster_id, headers::CLUSTER_ID},
+    internal::Protocol,
 };
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;

@@ -229,6 +229,7 @@ impl<S: Store> Applier<'_, S> {
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled.into()),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired.into()),
+            (BasketState::Other(_), _) => unreachable!("no record has this state"),
         }
         Ok(Decision::Basket(Box::new(basket)))
     }
@@ -294,7 +295,7 @@ impl<S: Store> Applier<'_, S> {
             BasketState::Confirmed => EventType::HoldConfirmed,
             BasketState::Cancelled => EventType::HoldCancelled,
             BasketState::Expired => EventType::HoldExpired,
-            BasketState::Held => unreachable!("this is the end of the hold"),
+            BasketState::Held | BasketState::Other(_) => unreachable!("this is the end of the hold"),
         };
         self.put_hold_event(kind, key, basket, UnitChange::of_hold(&basket.lines, &[]));
         self.state.holds.remove(basket.id);

@@ -7,8 +7,11 @@
 //! 1599 [`Cents`] in a record. [`IdempotencyKey`] has the most rules, because all spellings of a key must name the same
 //! request, and keys of different clients must never collide.
 
+mod json_text;
+#[cfg(feature = "internal")]
 mod name_map;
 mod names;
+mod open_enum;
 mod total;
 
 use std::{
@@ -21,11 +24,13 @@ use std::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::value::RawValue;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use utoipa::ToSchema;
 
+#[cfg(feature = "internal")]
+pub use self::name_map::NameMap;
 pub use self::{
-    name_map::NameMap,
+    json_text::json_text,
     names::{AccountId, StockName},
+    open_enum::OtherName,
     total::Total,
 };
 use crate::limits::{KEY_BYTES_MAX, PRICE_CENTS_MAX, REFERENCE_CHARS_MAX, TOKEN_NAME_BYTES_MAX, TRADE_QUANTITY_MAX};
@@ -52,12 +57,13 @@ fn is_plain_name(text: &str, bytes_max: usize) -> bool {
 
 /// A client's idempotency key: 1 to 255 printable ASCII characters (0x20 to 0x7e). In records, the name of the client's
 /// token may precede it (see [`KeyScope`]). Client input never parses to such a key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
-#[schema(
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(
     description = "The idempotency key of a trade. Requests with the same key happen at most once.",
     value_type = String, pattern = "^[ -~]{1,255}$", min_length = 1, max_length = 255,
     examples("0192f0c4-6d1e-7a3b-9f1e-2c5d8e4b7a60"),
-)]
+))]
 pub struct IdempotencyKey(Arc<str>);
 
 impl IdempotencyKey {
@@ -95,6 +101,7 @@ impl IdempotencyKey {
     /// HTTP removes spaces around a header, and the draft standard for `Idempotency-Key` puts the key in quotes, but JSON
     /// and paths do neither. All these spellings must name the same trade.
     #[must_use]
+    #[doc(hidden)]
     pub fn normalized(&self) -> Self {
         // `scope` is the token's name with its separator, or empty. Only `sent`, the client's part, is normalized.
         let (scope, sent) = self.0.split_at(self.0.find(SCOPE_END).map_or(0, |end| end + 1));
@@ -115,6 +122,7 @@ impl IdempotencyKey {
     /// # Errors
     /// Also for what libraries and proxies make of a key: one with parameters (`"k";v=1`, RFC 8941), and two headers
     /// joined into a list (`"k", "k"` or `k, k`). Taken as text, they would be new keys.
+    #[doc(hidden)]
     pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
         // A key without quotes and commas is neither a list nor has parameters. Overlong text is invalid anyway.
         if text.len() > 2 * KEY_BYTES_MAX + 2 || (!text.contains('"') && !text.contains(',')) {
@@ -133,6 +141,7 @@ impl IdempotencyKey {
 
     /// The hash under which the outcome of this key is stored. It has 128 bits of BLAKE3, so nobody can find a second
     /// key for another client's outcome, and a trillion keys collide by chance with a probability of 10^-15.
+    #[cfg(feature = "internal")]
     pub fn hashed(&self) -> KeyHash {
         *blake3::hash(self.0.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
@@ -140,6 +149,7 @@ impl IdempotencyKey {
     /// Puts the name of the client's token before the key, so that equal keys of different clients do not collide.
     /// Without a token, the key stays as it is.
     #[must_use]
+    #[doc(hidden)]
     pub fn scoped(&self, scope: Option<&KeyScope>) -> Self {
         match scope {
             Some(scope) => Self([scope.as_str(), SCOPE_END.encode_utf8(&mut [0]), self.as_str()].concat().into()),
@@ -148,6 +158,7 @@ impl IdempotencyKey {
     }
 
     /// The name of the token with which the key was sent, if there was one.
+    #[doc(hidden)]
     pub fn scope(&self) -> Option<&str> {
         self.as_str().split_once(SCOPE_END).map(|(scope, _)| scope)
     }
@@ -155,6 +166,7 @@ impl IdempotencyKey {
     /// The key as a client may see it: its owner sees the original key, others see a placeholder that is unique to the
     /// order with this number. Keys without a scope are visible to everyone.
     #[must_use]
+    #[doc(hidden)]
     pub fn seen_by(&self, scope: Option<&KeyScope>, number: u64) -> Self {
         match self.as_str().split_once(SCOPE_END) {
             None => self.clone(),
@@ -180,9 +192,13 @@ fn unquote(text: &str) -> Option<String> {
 }
 
 /// A client's own text for an order, such as the number of a cart: 1 to 64 printable characters.
-#[derive(Clone, PartialEq, Eq, Hash, ToSchema)]
-#[schema(value_type = String, min_length = 1, max_length = 64, examples("cart 17"))]
-#[schema(pattern = r"^[^\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]{1,64}$")]
+#[derive(Clone, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(value_type = String, min_length = 1, max_length = 64, examples("cart 17")))]
+#[cfg_attr(
+    feature = "internal",
+    schema(pattern = r"^[^\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]{1,64}$")
+)]
 pub struct Reference(Arc<str>);
 
 impl Reference {
@@ -262,12 +278,14 @@ impl_text!(StockName);
 impl_text!(AccountId);
 impl_text!(IdempotencyKey);
 impl_text!(Reference);
+impl_text!(KeyScope);
 
 /// A time in milliseconds since 1970 (UTC). Clocks can be wrong, so it decides nothing but the expiry of holds
 /// (ADR 0020). In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema, Default)]
-#[schema(as = Time, description = "A time in UTC, with milliseconds.")]
-#[schema(value_type = String, format = DateTime, examples("2026-03-01T09:30:00.123Z"))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(as = Time, description = "A time in UTC, with milliseconds."))]
+#[cfg_attr(feature = "internal", schema(value_type = String, format = DateTime, examples("2026-03-01T09:30:00.123Z")))]
 pub struct Timestamp(u64);
 
 impl Timestamp {
@@ -340,7 +358,7 @@ impl<'de> Deserialize<'de> for Timestamp {
 
 /// The name of the token that a client used: 1 to 32 of `A-Z a-z 0-9 . _ -`. Keys are scoped by it: the same key sent
 /// with two tokens names two different trades.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KeyScope(Arc<str>);
 
 impl KeyScope {
@@ -351,27 +369,31 @@ impl KeyScope {
         Ok(Self(text.into()))
     }
 
+    /// Parses the text from a stored record, by the same rules as input from a client.
+    fn read_record(text: &str) -> Result<Self, InvalidValue> {
+        Self::new(text)
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Display for KeyScope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
 /// Money in whole cents. In JSON a number with two decimals (`15.99`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
-#[schema(as = Price, description = "The price per unit, with two decimals.")]
-#[schema(value_type = f64, format = "decimal", minimum = 0, maximum = 1_000_000_000, examples(15.99))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(as = Price, description = "The price per unit, with two decimals."))]
+#[cfg_attr(feature = "internal", schema(value_type = f64, format = "decimal", minimum = 0, maximum = 1_000_000_000, examples(15.99)))]
 pub struct Cents(u64);
 
 /// A price in a request, with at most two decimals.
 // Only a schema. Responses do without `multipleOf`, because validators that divide floats would reject valid prices.
-#[derive(ToSchema)]
-#[schema(format = "decimal", minimum = 0, maximum = 1_000_000_000, multiple_of = 0.01, examples(15.99))]
+#[cfg(feature = "internal")]
+#[derive(utoipa::ToSchema)]
+#[cfg_attr(
+    feature = "internal",
+    schema(format = "decimal", minimum = 0, maximum = 1_000_000_000, multiple_of = 0.01, examples(15.99))
+)]
 pub struct RequestedPrice(pub f64);
 
 impl Cents {
@@ -436,10 +458,14 @@ impl<'de> Deserialize<'de> for Cents {
 }
 
 /// The quantity of one trade: 1 to [`TRADE_QUANTITY_MAX`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(transparent)]
-#[schema(description = "The quantity of a trade, a whole number without a decimal point or an exponent.")]
-#[schema(value_type = u32, minimum = 1, maximum = 1_000_000_000, examples(3))]
+#[cfg_attr(
+    feature = "internal",
+    schema(description = "The quantity of a trade, a whole number without a decimal point or an exponent.")
+)]
+#[cfg_attr(feature = "internal", schema(value_type = u32, minimum = 1, maximum = 1_000_000_000, examples(3)))]
 pub struct Quantity(u64);
 
 impl Quantity {
@@ -470,7 +496,8 @@ impl<'de> Deserialize<'de> for Quantity {
 }
 
 /// The direction of a trade, from the client's point of view.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Side {
     /// Reduces the stock's quantity.

@@ -6,11 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use utoipa::{
-    PartialSchema, ToSchema,
-    openapi::{ObjectBuilder, RefOr, Schema, Type},
-};
-
 use super::InvalidValue;
 use crate::limits::{ACCOUNT_BYTES_MAX, STOCK_NAME_BYTES_MAX};
 
@@ -86,8 +81,9 @@ impl Ord for StockName {
 }
 
 /// Your own id for a customer: 1 to 64 visible ASCII characters, with a letter or a digit. Accounts need no registration.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
-#[schema(value_type = String, pattern = "^[!-~]*[A-Za-z0-9][!-~]*$", min_length = 1, max_length = 64, examples("customer-17"))]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(value_type = String, pattern = "^[!-~]*[A-Za-z0-9][!-~]*$", min_length = 1, max_length = 64, examples("customer-17")))]
 pub struct AccountId(Arc<str>);
 
 impl AccountId {
@@ -117,10 +113,11 @@ impl AccountId {
     }
 }
 
-impl PartialSchema for StockName {
-    fn schema() -> RefOr<Schema> {
-        ObjectBuilder::new()
-            .schema_type(Type::String)
+#[cfg(feature = "internal")]
+impl utoipa::PartialSchema for StockName {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        utoipa::openapi::ObjectBuilder::new()
+            .schema_type(utoipa::openapi::Type::String)
             .description(Some("The name of a stock. It must not contain `../`."))
             .pattern(Some("^[A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*$"))
             .min_length(Some(1))
@@ -130,4 +127,5 @@ impl PartialSchema for StockName {
     }
 }
 
-impl ToSchema for StockName {}
+#[cfg(feature = "internal")]
+impl utoipa::ToSchema for StockName {}

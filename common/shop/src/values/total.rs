@@ -4,13 +4,13 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
-use super::InvalidValue;
+use super::{InvalidValue, json_text};
 
 /// A sum in whole cents. The largest basket needs 78 bits. In JSON, it is a number with all its digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ToSchema)]
-#[schema(description = "An exact amount with two decimals.", value_type = f64, format = "decimal", examples(47.97))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "internal", schema(description = "An exact amount with two decimals.", value_type = f64, format = "decimal", examples(47.97)))]
 pub struct Total(pub i128);
 
 impl fmt::Display for Total {
@@ -32,13 +32,11 @@ impl Serialize for Total {
 }
 
 impl<'de> Deserialize<'de> for Total {
-    /// Reads the digits, because a float would round large sums. This does not work inside an untagged enum.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if !deserializer.is_human_readable() {
             return i128::deserialize(deserializer).map(Self);
         }
-        let text = Box::<RawValue>::deserialize(deserializer)?;
-        text.get().parse().map_err(de::Error::custom)
+        json_text(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 
@@ -54,5 +52,27 @@ impl FromStr for Total {
             Ok(cents) if is_amount => Ok(Self(cents)),
             _ => Err(InvalidValue(format!("expected an amount with two decimals, got {text}"))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "step")]
+    enum Saved {
+        Paid { total: Total },
+    }
+
+    #[test]
+    fn a_total_is_read_exactly_or_not_at_all() {
+        let saved = |cents| serde_json::to_string(&Saved::Paid { total: Total(cents) }).unwrap();
+        for cents in [0, -750, 4797, 999_999_999_999_999] {
+            assert_eq!(serde_json::from_str::<Saved>(&saved(cents)).unwrap(), Saved::Paid { total: Total(cents) });
+        }
+        let huge = Total(10_i128.pow(23) + 1);
+        assert_eq!(serde_json::from_str::<Total>(&huge.to_string()).unwrap(), huge);
+        assert!(serde_json::from_str::<Saved>(&saved(huge.0)).unwrap_err().to_string().contains("rounded"));
     }
 }

@@ -24,14 +24,11 @@ use axum::{
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, ReplicaId,
-    api::{
-        Data, Health, Role, ServiceAddress,
-        stock_list::{StockList, StockPageQuery},
-    },
+    api::{Data, Health, Role, ServiceAddress, StockList, headers, stock_list::StockPageQuery},
     config::ClusterConfig,
     internal::{
         CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
-        Submitted, ToReplica, headers,
+        Submitted, ToReplica,
     },
     limits::READS_ORDERS_MAX,
     query::{Query, QueryResult},

@@ -359,7 +359,7 @@ impl Cluster {
 /// Says why a learner cannot catch up, or returns `None` if nothing is known to block it. This also looks at the result
 /// of asking the learner for its `health`, because the leader does not always notice that a learner is down.
 fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option<String> {
-    if learner.problem.is_none() && matches!(health, Err(Failure::Refused)) {
+    if learner.problem.is_none() && matches!(health, Err(Failure::Refused(_))) {
         return Some(format!("replica {} at {} refuses connections", learner.id, learner.service));
     }
     learner.problem.clone()
@@ -372,7 +372,7 @@ fn is_retryable(failure: &Failure) -> bool {
             error.kind,
             ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::MembershipBusy
         ),
-        Failure::Refused | Failure::Timeout | Failure::Broken(_) => true,
+        Failure::Refused(_) | Failure::Timeout | Failure::Broken(_) => true,
         Failure::Foreign { .. } | Failure::Untrusted(_) => false,
     }
 }
@@ -395,9 +395,9 @@ mod tests {
             problem: None,
         };
         let refused = "replica 3 at 127.0.0.1:16008 refuses connections";
-        assert_eq!(why_blocked(&learner, &Err(Failure::Refused)).as_deref(), Some(refused));
+        assert_eq!(why_blocked(&learner, &Err(Failure::Refused(String::new()))).as_deref(), Some(refused));
         assert_eq!(why_blocked(&learner, &Err(Failure::Timeout)), None, "it may be busy");
         learner.problem = Some("the snapshot does not fit".into());
-        assert_eq!(why_blocked(&learner, &Err(Failure::Refused)), learner.problem);
+        assert_eq!(why_blocked(&learner, &Err(Failure::Refused(String::new()))), learner.problem);
     }
 }

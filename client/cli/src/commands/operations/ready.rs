@@ -89,6 +89,7 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
                     Goal::Live => process.get_liveness().await,
                     Goal::Ready => process.get_readiness(None).await,
                 }
+                .map_err(Failure::from)
             };
             // Choosing among several frontends has its own time limit.
             process.choose().await;

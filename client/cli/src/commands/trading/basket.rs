@@ -23,7 +23,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use stock_bazaar::{Pages, Reply, new_key, types::BasketFilter};
 
-use super::{change::Change, trade::parse_quantity};
+use super::{
+    change::{Change, Changed},
+    trade::parse_quantity,
+};
 use crate::{
     api::frontend::explained,
     context::Context,
@@ -347,13 +350,13 @@ impl Report for BasketReturn {
     }
 }
 
-impl Report for Reply<BasketReturn> {
+impl Report for Changed<'_, BasketReturn> {
     fn to_text(&self, colour: bool) -> String {
         self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed now)" } else { "" }
     }
 }
 
-impl Report for Reply<BasketView> {
+impl Report for Changed<'_, BasketView> {
     fn to_text(&self, colour: bool) -> String {
         let note = if self.replayed { " (used before; this is the basket as it is now)" } else { "" };
         format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
@@ -369,9 +372,7 @@ impl Report for BasketView {
         }
         let state = match self.state {
             BasketState::Held => &format!("held until {}", or_dash(self.expires)),
-            BasketState::Confirmed => "confirmed",
-            BasketState::Cancelled => "cancelled",
-            BasketState::Expired => "expired",
+            ended => ended.as_str(),
         };
         let mut text = format!("{}\nbasket {}: {state}, total {}", table_text(&rows), self.id, self.total);
         text.extend(self.account.iter().map(|account| format!(", account {account}")));

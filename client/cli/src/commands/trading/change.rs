@@ -7,7 +7,8 @@ use anyhow::{Result, bail};
 use bazaar_protocol::{Attempt, ErrorKind};
 use bazaar_server::process::output;
 use bazaar_shop::IdempotencyKey;
-use stock_bazaar::new_key;
+use serde::Serialize;
+use stock_bazaar::{Reply, new_key};
 
 use crate::{
     api::frontend::sentence,
@@ -24,6 +25,16 @@ pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
     /// If the user gave the key, an earlier command may already have sent this request.
     attempt: Attempt,
+}
+
+/// The result of a write, as a command prints it.
+#[derive(Serialize)]
+pub(crate) struct Changed<'a, T> {
+    #[serde(flatten)]
+    pub(crate) data: &'a T,
+    /// Whether an earlier request with the same key has already made this change.
+    pub(crate) replayed: bool,
+    cluster_id: &'a Option<String>,
 }
 
 impl Change {
@@ -64,8 +75,11 @@ impl Change {
     }
 
     /// Prints the result of the write. Fails if the output could not be written; see [`Self::check_printed`].
-    pub(crate) fn print(&self, context: &Context, result: &impl Report) -> Result<()> {
-        context.printer.print(result);
+    pub(crate) fn print<T>(&self, context: &Context, reply: &Reply<T>) -> Result<()>
+    where
+        for<'a> Changed<'a, T>: Report,
+    {
+        context.printer.print(&Changed { data: &reply.data, replayed: reply.replayed, cluster_id: &reply.cluster_id });
         self.check_printed()
     }
 
@@ -97,7 +111,7 @@ impl Change {
             Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => error.reason().to_owned(),
             Failure::Api(error) => format!("outcome unknown: {}", error.reason()),
             Failure::Broken(_) | Failure::Foreign { .. } | Failure::Timeout => format!("outcome unknown: {failure}"),
-            Failure::Refused | Failure::Untrusted(_) => format!("outcome unknown ({explanation})"),
+            Failure::Refused(_) | Failure::Untrusted(_) => format!("outcome unknown ({explanation})"),
         };
         let mut error = self.error(Exit::Unknown, &what);
         error.kind = failure.kind();

@@ -70,7 +70,7 @@ pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
     let frontend = if args.stale { &context.frontend.accept_stale() } else { &*context.frontend };
     for _ in 0..args.repeat {
         let response = timed(&mut latencies, context.wait_for(frontend.get_stock(args.name))).await;
-        let lookup = response.map_err(|failure| match &failure {
+        let lookup = response.map_err(Failure::from).map_err(|failure| match &failure {
             Failure::Api(error) if error.stale_available => {
                 let message = "no current value is available; add --stale to accept an old one";
                 CliError::caused_by(&failure, message).into()

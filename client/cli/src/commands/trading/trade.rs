@@ -10,6 +10,7 @@ use clap::Args;
 use serde::Serialize;
 use stock_bazaar::Reply;
 
+use super::change::Changed;
 use crate::{
     api::frontend::sentence,
     commands::trading::change::Change,
@@ -170,9 +171,9 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     change.check_printed()
 }
 
-impl Report for Reply<OrderView> {
+impl Report for Changed<'_, OrderView> {
     fn to_text(&self, _colour: bool) -> String {
-        line(&self.data, self.replayed)
+        line(self.data, self.replayed)
     }
 }
 

@@ -54,7 +54,7 @@ impl Tour<'_> {
         let frontend = &self.context.frontend;
         let quantity = Quantity::new(QUANTITY).expect("3 is a valid quantity");
         let retry = frontend.create_order(key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
-        let retry = retry.map_err(|error| explained(frontend, &error.into()))?;
+        let retry = retry.map_err(|error| explained(frontend, &error))?;
         let lookup = frontend.get_stock(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
         let number = order.number;
         let retried = retry.data.number;

@@ -122,7 +122,7 @@ async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<(
     }
     must_be_permitted(&join_all(replicas.iter().map(Replica::members)).await)?;
     // Read only the first order, to find out whether the frontend accepts the token.
-    match frontend.list_orders(&OrderFilter::default()).next_page(1).await {
+    match frontend.list_orders(&OrderFilter::default()).next_page(1).await.map_err(Failure::from) {
         Err(failure) if failure.is_denied() => Err(explained(frontend, &failure)),
         _ => Ok(()),
     }

@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn no_cluster_is_created_while_a_replica_is_silent() {
-        let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused)]);
+        let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused(String::new()))]);
         assert!(
             matches!(&action, InitAction::Wait(why) if why.contains("replica 3 does not answer at o3:3")),
             "{action:?}"
@@ -216,7 +216,7 @@ mod tests {
         let outsider = |id| InitAction::Finish { cluster_id: "c".into(), unfinished: None, outsiders: vec![id] };
         assert_eq!(action([Ok(member(1, "c")), Ok(waiting(2)), Ok(member(3, "c"))]), outsider(2));
         // It had stored an earlier plan, which was abandoned.
-        assert_eq!(action([Ok(member(1, "c")), Ok(prepared(2)), Err(Failure::Refused)]), outsider(2));
+        assert_eq!(action([Ok(member(1, "c")), Ok(prepared(2)), Err(Failure::Refused(String::new()))]), outsider(2));
     }
 
     #[test]

@@ -89,10 +89,13 @@ mod tests {
             let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known);
             rows.iter().map(|row| format!("{} {}", row.report.address, row.report.takes_trades)).collect::<Vec<_>>()
         };
-        assert_eq!(shown(Guessed, Err(Failure::Refused), &["a:1"]), ["a:1 true"]);
+        assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &["a:1"]), ["a:1 true"]);
         assert_eq!(shown(Expected, Ok(()), &["a:1"]), ["a:1 true"]);
-        assert_eq!(shown(Guessed, Err(Failure::Refused), &[]), ["own:1 false"]);
-        assert_eq!(shown(Guessed, Err(Failure::Refused), &["a:1", "own:1"]), ["own:1 false", "a:1 true"]);
-        assert_eq!(shown(Expected, Err(Failure::Refused), &["a:1"]), ["own:1 false", "a:1 true"]);
+        assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &[]), ["own:1 false"]);
+        assert_eq!(
+            shown(Guessed, Err(Failure::Refused(String::new())), &["a:1", "own:1"]),
+            ["own:1 false", "a:1 true"]
+        );
+        assert_eq!(shown(Expected, Err(Failure::Refused(String::new())), &["a:1"]), ["own:1 false", "a:1 true"]);
     }
 }

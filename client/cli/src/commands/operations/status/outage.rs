@@ -61,7 +61,7 @@ pub(super) async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl
 /// responded with an error, for example because it is not ready.
 pub(super) fn outage(failure: &Failure) -> Option<Outage> {
     match failure {
-        Failure::Refused => Some(Outage::Stopped),
+        Failure::Refused(_) => Some(Outage::Stopped),
         Failure::Untrusted(_) => Some(Outage::NotPermitted),
         _ if matches!(failure.status(), Some(401 | 403)) => Some(Outage::NotPermitted),
         // This command sends only valid requests. So "invalid" means that a request went without TLS to a listener that
@@ -92,8 +92,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_that_was_just_killed_is_asked_again() {
-        let responses = std::cell::RefCell::new(vec![Failure::Refused, Failure::Broken("reset".into())]);
+        let responses = std::cell::RefCell::new(vec![Failure::Refused(String::new()), Failure::Broken("reset".into())]);
         let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
-        assert_eq!(response, Err(Failure::Refused));
+        assert_eq!(response, Err(Failure::Refused(String::new())));
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use bazaar_protocol::api::{OrderView, events::EventView};
 use serde::{Serialize, de::DeserializeOwned};
-use stock_bazaar::{Error, Feed};
+use stock_bazaar::{Error, Feed, Start};
 
 use super::{OrdersArgs, details, events};
 use crate::{
@@ -28,14 +28,14 @@ struct Followed<'a, T> {
 /// Prints orders or events as they happen, until standard output is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
-    let (after, account) = (args.after.clone(), args.account.as_ref());
+    let (start, account) = (args.after.clone().map_or(Start::Now, Start::After), args.account.as_ref());
     let matches = |name| args.stock.is_none_or(|stock| stock == name);
     if args.events {
         let is_wanted =
             |event: &EventView| args.stock.is_none() || event.changes.iter().any(|change| matches(change.name));
-        follow(context, args, frontend.stream_events(after, account), is_wanted, events::line).await
+        follow(context, args, frontend.stream_events(start, account), is_wanted, events::line).await
     } else {
-        follow(context, args, frontend.stream_orders(after, account), |order| matches(order.name), line).await
+        follow(context, args, frontend.stream_orders(start, account), |order| matches(order.name), line).await
     }
 }
 
@@ -43,15 +43,15 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
 async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     context: &Context,
     args: &OrdersArgs,
-    open: impl Future<Output = Result<Feed<T>, Failure>>,
+    open: impl Future<Output = Result<Feed<T>, Error>>,
     is_wanted: impl Fn(&T) -> bool,
     line: fn(&T) -> String,
 ) -> Result<()> {
-    let explain = |failure| explained(&context.frontend, &failure);
+    let explain = |failure: Failure| explained(&context.frontend, &failure);
     let noun = if args.events { "event" } else { "order" };
     // Numbers may be missing if the frontend leaves out the orders of other accounts.
     let has_gaps = !context.frontend.sees_all_orders().await.map_err(explain)? || args.account.is_some();
-    let mut feed = open.await.map_err(explain)?;
+    let mut feed = open.await.map_err(|error| explain(error.into()))?;
     feed.on_disconnect(move |cursor, why, wait| {
         let wait_ms = wait.as_millis();
         print_note(&format!("disconnected after {noun} {} ({why}); reconnecting in {wait_ms} ms", cursor.number));

@@ -390,7 +390,7 @@ impl ChangeTarget {
 /// Says why a request to the catalog at `url` has failed, and what to do next.
 fn catalog_sentence(url: &str, failure: &Failure) -> String {
     match failure {
-        Failure::Refused => {
+        Failure::Refused(_) => {
             format!("cannot connect to the catalog at {url}; see {}, or check --config", advice::quoted("status"))
         }
         _ if failure.is_denied() => {

@@ -1,0 +1,47 @@
+//! Reads a value as its JSON text, so that no digit of a large sum gets lost in a float.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, de};
+use serde_json::{Value, value::RawValue};
+
+/// A float keeps 15 digits, two of which are the cents.
+const EXACT_BELOW: f64 = 1e13;
+
+/// Returns the next value as JSON text. Unlike a [`RawValue`], this also works inside a tagged enum or a flattened struct.
+///
+/// # Errors
+/// In those places, serde has already made floats of all numbers. One that may have been rounded is an error.
+pub fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    // With this name, serde_json hands over the text, as it does for a `RawValue`.
+    deserializer.deserialize_newtype_struct("$serde_json::private::RawValue", TextVisitor)
+}
+
+struct TextVisitor;
+
+impl<'de> de::Visitor<'de> for TextVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    /// serde_json calls this with the original text.
+    fn visit_map<A: de::MapAccess<'de>>(self, text: A) -> Result<String, A::Error> {
+        Ok(Box::<RawValue>::deserialize(de::value::MapAccessDeserializer::new(text))?.get().to_owned())
+    }
+
+    /// All other deserializers call this.
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        if is_exact(&value) { Ok(value.to_string()) } else { Err(de::Error::custom("an amount may have been rounded")) }
+    }
+}
+
+fn is_exact(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().all(is_exact),
+        Value::Object(fields) => fields.values().all(is_exact),
+        _ => !value.is_f64() || value.as_f64().is_some_and(|amount| amount.abs() < EXACT_BELOW),
+    }
+}

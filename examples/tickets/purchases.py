@@ -1,0 +1,124 @@
+"""What the shop adds to the checkout: it knows whose purchases are whose, and takes tickets back.
+
+Each step can run twice, in parallel, or again after a crash. The basket and the payment say how far a purchase is. The
+shop itself only records whose payment it is, and whether the customer has asked for a refund.
+"""
+
+import logging
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+
+import checkout
+import payments
+from payments import Payment, run_sql
+from stock_bazaar import BazaarError, Rejected
+from stock_bazaar.types import Basket
+
+STOCK = "Ticket"
+# `refund` is NULL until the customer asks for one. Then it is 'asked', and in the end 'done' or 'refused'.
+SCHEMA = "CREATE TABLE IF NOT EXISTS purchases (attempt TEXT PRIMARY KEY, account TEXT, payment TEXT, refund TEXT)"
+
+
+@dataclass(frozen=True)
+class Purchase:
+    attempt: str
+    payment: Payment
+    basket: Basket
+    refund: str | None
+
+    @property
+    def state(self) -> str:
+        """What the customer sees: held, paying, sold, returning or ended."""
+        if self.refund == "asked":
+            return "returning"
+        if self.payment.status in ("open", "declined"):
+            return "held" if self.basket["state"] == "held" and time.time() < self.payment.closes else "ended"
+        if not self.payment.paid:
+            return "ended"
+        total = Decimal(self.payment.metadata["total"])
+        return "sold" if self.basket["state"] == "confirmed" and self.basket["total"] == total else "paying"
+
+
+class Purchases:
+    def __init__(self, file: Path):
+        self.file = file
+        run_sql(file, SCHEMA)
+
+    def reserve(self, attempt: str, account: str, quantity: int, replaces: str) -> None:
+        """Holds the tickets, and makes a payment for them. Raises `Rejected` if they cannot be held."""
+        if payment := checkout.start_purchase(attempt, {STOCK: quantity}, account, replaces):
+            run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
+
+    def receive(self, payment: Payment) -> None:
+        """Handles a notice of the provider. If this raises an error, the notice comes again."""
+        checkout.finish_purchase(payment)
+        # Whoever has refunded the payment, its tickets go back on sale.
+        if payment.status == "refunded":
+            id = self._basket_of(payment)["id"]
+            # End the hold first. Otherwise a worker that still takes the payment for paid could confirm it afterwards.
+            with suppress(Rejected):
+                checkout.bazaar.cancel_basket(id)
+            if not self._return_tickets(payment):
+                logging.warning("payment %s is refunded, but its tickets were sold on; settle it by hand", payment.id)
+
+    def ask_for_refund(self, purchase: Purchase) -> None:
+        """Saves the request first, so that the worker finishes it after a crash, even if the customer has left."""
+        if purchase.state == "sold":
+            run_sql(self.file, "UPDATE purchases SET refund = 'asked' WHERE attempt = ?", purchase.attempt)
+            self._take_back(purchase.attempt, purchase.payment)
+
+    def work(self) -> None:
+        """One round of the worker: receives the provider's notices, and finishes the refunds that were interrupted."""
+        payments.notify(self.receive)
+        for attempt, payment in run_sql(self.file, "SELECT attempt, payment FROM purchases WHERE refund = 'asked'"):
+            self._take_back(attempt, payments.get(payment))
+
+    def of(self, account: str) -> list[Purchase]:
+        """The purchases of a customer, newest first."""
+        sql = "SELECT attempt, payment, refund FROM purchases WHERE account = ? ORDER BY rowid DESC"
+        purchases = []
+        for attempt, id, refund in run_sql(self.file, sql, account):
+            payment = payments.get(id)
+            try:
+                purchases.append(Purchase(attempt, payment, self._basket_of(payment), refund))
+            except BazaarError as error:
+                # A cluster that was restored from a backup lacks the later baskets. The customer can still buy.
+                if error.kind != "basket_not_found":
+                    raise
+                logging.warning("the basket of payment %s is lost; settle the payment by hand", id)
+        return purchases
+
+    def _take_back(self, attempt: str, payment: Payment) -> None:
+        try:
+            are_back = self._return_tickets(payment)
+            if are_back:
+                payments.refund(payment)
+            outcome = "done" if are_back else "refused"
+            run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)
+        except Exception as error:
+            # Never guess an outcome. The request stays, and the worker tries again.
+            logging.warning("the refund of %s must wait: %r", payment.id, error)
+
+    def _return_tickets(self, payment: Payment) -> bool:
+        """Returns whether the customer no longer has any ticket of this purchase, and has sold none."""
+        basket = self._basket_of(payment)
+        try:
+            checkout.bazaar.return_basket(basket["id"], key=f"return/{basket['id']}")
+        except Rejected as error:
+            # This token has another name than the one that sold the tickets. Leave the work to the other processes.
+            if error.kind == "forbidden":
+                raise
+        # A rejection can mean that the box office has taken the tickets back already, or that the customer has sold
+        # them. So the orders decide.
+        orders = [checkout.bazaar.get_order(number) for number in basket["orders"]]
+        return all(order.get("returned") == order["quantity"] for order in orders)
+
+    def _basket_of(self, payment: Payment) -> Basket:
+        basket = checkout.bazaar.get_basket(int(payment.metadata["basket"]))
+        # A new cluster uses the same ids again.
+        if basket.get("reference") != payment.metadata["attempt"]:
+            raise RuntimeError(f"basket {basket['id']} belongs to another purchase; settle the payment by hand")
+        return basket
