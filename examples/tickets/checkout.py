@@ -2,7 +2,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 
-from payments import Payment, create_payment, refund
+from payments import Payment, close_unpaid, create_payment, refund
 from stock_bazaar import Bazaar, Rejected
 from stock_bazaar.types import Line
 
@@ -12,11 +12,11 @@ HOLD_SECONDS = 40 * 60
 
 
 def start_purchase(attempt: str, cart: dict[str, int], account: str, replaces: str = "") -> str | None:
-    """Holds the goods. Returns the page where the customer pays, or None if this attempt is over."""
-    for earlier in bazaar.list_baskets(account=account):
-        if earlier.get("reference") == replaces and replaces != attempt:
+    """Holds the goods, or raises Rejected. Returns the page where the customer pays, or None if the attempt is over."""
+    for old in bazaar.list_baskets(account=account):  # These are only the open holds.
+        if replaces != attempt and old.get("reference", attempt) == replaces and close_unpaid(f"{replaces}-{old['id']}"):
             with suppress(Rejected):  # It has just ended by itself.
-                bazaar.cancel_basket(earlier["id"])
+                bazaar.cancel_basket(old["id"])
     # Take only names and quantities from the customer, because a line can also set its price.
     lines: list[Line] = [{"name": name, "type": "buy", "quantity": quantity} for name, quantity in cart.items()]
     hold = bazaar.create_basket(

@@ -1,7 +1,8 @@
 """A pretended payment provider. Like a real one, it has its own records and makes one payment for each key. After each
 change of a payment it sends the shop a notice, again and again until the shop acknowledges it.
 
-The checkout needs `Payment`, `create_payment` and `refund`. Replace them with calls of your provider.
+The checkout needs `Payment`, `create_payment`, `close_unpaid` and `refund`. Replace them with calls of your provider. The
+example shop also plays the provider's page and its notices, so there a page is just the id of its payment.
 """
 
 import json
@@ -47,6 +48,12 @@ def create_payment(key: str, cents: int, metadata: dict[str, str], closes: datet
     sql = "INSERT OR IGNORE INTO payments (id, key, cents, metadata, closes) VALUES (?, ?, ?, ?, ?)"
     run_sql(file, sql, f"pay_{secrets.token_hex(32)}", key, cents, json.dumps(metadata), closes.timestamp())
     return str(run_sql(file, "SELECT id FROM payments WHERE key = ?", key)[0][0])
+
+
+def close_unpaid(key: str) -> bool:
+    """Closes the page of this payment, if there is one. Returns False if the customer has paid there."""
+    run_sql(file, SCHEMA)
+    return ("paid",) not in run_sql(file, "UPDATE payments SET closes = 0 WHERE key = ? RETURNING status", key)
 
 
 def refund(payment: Payment) -> None:

@@ -44,7 +44,8 @@ def create_app(purchases: Purchases) -> Flask:
             "shop.html",
             stock=stock,
             purchases=own,
-            unpaid=next((purchase for purchase in own if purchase.state == "held"), None),
+            # Also after its page has closed, because the hold lasts a little longer.
+            unpaid=next((one for one in own if one.basket["state"] == "held" and not one.payment.paid), None),
             attempt=secrets.token_hex(12),
             seconds_until=lambda deadline: int(deadline - time.time()),
             dollars=lambda cents: f"${cents // 100}.{cents % 100:02}",

@@ -37,6 +37,7 @@ PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.05, 1.0
 # forks and signal handlers.
 PAUSE_STEP_SECONDS = 0.05
 TEMPORARY_STATUSES = (408, 429, 502, 503, 504)
+DECIDED_STATUSES = (404, 409, 412, 422)
 
 
 @dataclass
@@ -143,6 +144,10 @@ class Call(Generic[Client]):
     def seconds_left(self) -> float | None:
         """None if the call has no timeout."""
         return None if self.deadline == math.inf else max(self.deadline - time.monotonic(), 0)
+
+    def begin(self) -> None:
+        """Chooses the frontend. Other calls may have given one up while this call has waited for its slot."""
+        self.frontend = self.session.preferred
 
     def no_slot_error(self) -> BazaarError:
         reason = f"the timeout is over, and {CALLS_IN_FLIGHT_MAX} other calls are still in flight"
@@ -325,7 +330,9 @@ def _response_failure(response: httpx.Response, body: bytes) -> Failure:
         error = _parse(body)["error"]
         if error["kind"]:
             cure: Literal["time", "nothing"] = "time" if is_temporary else "nothing"
-            return Failure(error["message"], cure, not is_refusal, error, dict(response.headers))
+            # These statuses come from the leader, so only the outcome says that nothing has happened.
+            is_open = status in DECIDED_STATUSES and error["kind"] != "not_found" and error.get("outcome") != "not_applied"
+            return Failure(error["message"], cure, is_open or not is_refusal, error, dict(response.headers))
     reason = f"the response with status {status} is not from a frontend"
     return Failure(reason, "time" if is_temporary else "another frontend", not is_refusal)
 

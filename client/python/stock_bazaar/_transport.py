@@ -29,6 +29,7 @@ class Transport(Session[httpx.Client]):
         except Empty:
             raise call.no_slot_error() from None
         try:
+            call.begin()
             yield
         finally:
             free.put(None)
@@ -79,6 +80,7 @@ class AsyncTransport(Session[httpx.AsyncClient]):
         except TimeoutError:
             raise call.no_slot_error() from None
         try:
+            call.begin()
             yield
         finally:
             free.release()

@@ -21,8 +21,8 @@ class AsyncBazaar:
     `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
     The token goes to other machines only with TLS, unless you set `token_over_http`.
 
-    At most 64 calls are in flight. Further calls wait, and that counts towards their `timeout` and `retry_seconds`.
-    Streams do not count.
+    At most 64 calls are in flight. Further calls wait, and only their `timeout` ends that wait. Streams
+    do not count.
 
     These arguments mean the same in all methods:
 

@@ -53,7 +53,11 @@ impl Error {
 
     /// The kind of the error, if a frontend has answered the last attempt.
     pub fn kind(&self) -> Option<ErrorKind> {
-        Failure::from(self.clone()).kind()
+        match self {
+            Self::Rejected(error) => Some(error.kind),
+            Self::UnknownOutcome { last, .. } | Self::Failed(last) => last.failure.kind(),
+            Self::FeedReset(_) => None,
+        }
     }
 }
 
@@ -198,12 +202,10 @@ impl Failure {
             // The frontend may have received the trade, so the outcome is unknown.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
             Self::Api(error) => match error.code {
-                // These rejections are final, because a leader has looked up the key. The exception is a plain
-                // `NotFound`, which means that the server lacks the route. And the outcome is unknown if the change was
-                // accepted, but the token may no longer read its result.
-                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => {
-                    error.outcome == Some(CommitStatus::Unknown)
-                }
+                // These statuses come from the leader, so only the outcome says that nothing has happened. It is unknown
+                // if the change was accepted, but the token may no longer read its result. A plain `NotFound` means
+                // that the server lacks the route.
+                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => true,
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
                 // An earlier attempt may have been applied, even if this one was not.
@@ -278,7 +280,8 @@ mod tests {
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
             assert!(answered(kind, None) && !answered(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
         }
-        assert!(!answered(ErrorKind::InsufficientQuantity, None));
+        assert!(!answered(ErrorKind::InsufficientQuantity, Some(CommitStatus::NotApplied)));
+        assert!(answered(ErrorKind::InsufficientQuantity, None));
         assert!(answered(ErrorKind::BasketNotFound, Some(CommitStatus::Unknown)));
         for status in [404, 502] {
             assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(Attempt::First));

@@ -120,7 +120,7 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
     }
 
     /// Calls `report` in place of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
-    /// the longest wait before the next attempt.
+    /// the least wait before the next attempt.
     pub fn on_disconnect(&mut self, report: impl FnMut(&Cursor, &Failure, Duration) + Send + 'static) {
         self.on_disconnect = Box::new(report);
     }

@@ -8,7 +8,7 @@ use std::{
 
 use crate::error::Failure;
 
-/// The longest wait between two attempts. A failover takes less time than this.
+/// The longest wait between two attempts, without the jitter. A failover takes less time than this.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The wait before the second attempt, unless the server asks for a different one. It doubles with every attempt.
 const WAIT_FIRST: Duration = Duration::from_millis(25);
@@ -28,9 +28,9 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
     if elapsed + wait < budget { Some(wait) } else { None }
 }
 
-/// A random time from half of `wait` to all of it, so that clients that have failed together do not return together.
+/// Adds up to half of `wait` at random, so that clients that have failed together do not return together.
 pub(crate) fn with_jitter(wait: Duration) -> Duration {
-    wait.mul_f64(rand::random_range(0.5..=1.0))
+    wait.mul_f64(rand::random_range(1.0..=1.5))
 }
 
 /// The result of a request that may have been retried, and what it took to get it.

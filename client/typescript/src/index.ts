@@ -70,8 +70,8 @@ type AnyOptions = AllOptions<string | number>;
 /**
  * A client of a cluster. Money is a string such as `"15.99"`, in requests and in responses.
  *
- * At most 64 calls are in flight. Further calls wait, and that counts towards their `signal` and `retrySeconds`.
- * Streams do not count.
+ * At most 64 calls are in flight. Further calls wait, and only their `signal` ends that wait. Streams
+ * do not count.
  */
 export class Bazaar {
   readonly #transport: Transport;

@@ -58,6 +58,7 @@ export class Transport {
   async send(request: Request) {
     const call = new Call(this, request);
     if (!(await this.#slots.take(request.signal))) call.throwIfAborted("too many other calls were in flight");
+    call.begin();
     try {
       for (;;) {
         try {
@@ -111,6 +112,11 @@ class Call {
     request.signal?.throwIfAborted();
     this.#frontend = transport.preferred;
     this.#retryUntil = performance.now() + transport.retryMs;
+  }
+
+  /** Chooses the frontend. Other calls may have given one up while this call has waited for its slot. */
+  begin() {
+    this.#frontend = this.transport.preferred;
   }
 
   /** The settings are right, so from now on the stream waits through any outage. */
@@ -200,7 +206,9 @@ function responseFailure(status: number, text: string, headers: Record<string, s
   const isRefusal = status >= 300 && status < 500;
   try {
     const { error } = decode(text);
-    if (error.kind) return new Failure(error.message, isTemporary ? "time" : "nothing", !isRefusal, error, headers);
+    // These statuses come from the leader, so only the outcome says that nothing has happened.
+    const isOpen = [404, 409, 412, 422].includes(status) && error.kind !== "not_found" && error.outcome !== "not_applied";
+    if (error.kind) return new Failure(error.message, isTemporary ? "time" : "nothing", isOpen || !isRefusal, error, headers);
   } catch {
     // It comes from a proxy, or from another service.
   }

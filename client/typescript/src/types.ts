@@ -99,7 +99,7 @@ export interface components {
             /** @description With false, the units are not added to the stock, for example because they are broken. Default: true. */
             restock?: boolean;
         };
-        /** @description The state of a basket. All but `held` are final. */
+        /** @description The state of a basket. `confirmed`, `cancelled` and `expired` are final. */
         BasketState: ("held" | "confirmed" | "cancelled" | "expired") | (string & {});
         BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["BatchError"];
         /** @description The confirmation of a hold. */

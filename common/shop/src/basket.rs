@@ -26,7 +26,7 @@ pub struct Basket {
     pub first_order: Option<u64>,
 }
 
-crate::open_enum! {
+crate::values::open_enum::open_enum! {
     /// The state of a basket. `confirmed`, `cancelled` and `expired` are final.
     pub enum BasketState {
         Held = "held",

@@ -19,7 +19,7 @@ pub enum Event {
     Other(Box<OtherEvent>),
 }
 
-crate::open_enum! {
+crate::values::open_enum::open_enum! {
     /// What an event says has happened.
     pub enum EventType {
         Order = "order",

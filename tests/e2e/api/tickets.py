@@ -264,13 +264,24 @@ payment = buyer.purchase().payment
 assert checkout.finish_purchase(payment) == buyer.purchase().basket["orders"] != []
 assert checkout.finish_purchase(replace(payment, status="refunded")) == []
 
+# A customer has paid in one tab, and changes the cart in another before the notice arrives. The payment stands.
+buyer = Buyer()
+reserve(buyer)
+payment = buyer.purchase().payment
+go_back(buyer)
+payments.pay(payment.id)
+buyer.click("reserve")
+assert checkout.finish_purchase(payments.get(payment.id)) != []
+
 # A customer changes a cart that has the last tickets. The old form arrives once more, and cancels nothing.
 buyer = Buyer()
 catalog.change_stock({"action": "set", "name": "Ticket", "quantity": 2})
 reserve(buyer)
-first = buyer.attempt
+first, page = buyer.attempt, buyer.purchase().payment.id
 go_back(buyer)
 reserve(buyer)
+payments.pay(page)
+assert not payments.get(page).paid
 assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) is None
 expires = datetime.fromisoformat(buyer.purchase().basket["expires"]).timestamp()
 assert buyer.purchase().state == "held" and round(expires - buyer.purchase().payment.closes) == 5 * 60

@@ -11,7 +11,7 @@ mod json_text;
 #[cfg(feature = "internal")]
 mod name_map;
 mod names;
-mod open_enum;
+pub(crate) mod open_enum;
 mod total;
 
 use std::{

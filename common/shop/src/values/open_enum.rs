@@ -1,7 +1,7 @@
 //! Enums to which a later server may add values: types of events, states of baskets and kinds of errors.
 //!
 //! A client must read such a value, show it and store it again, although its program has no variant for it. The macro
-//! [`open_enum`](crate::open_enum) gives an enum the variant `Other` for that.
+//! `open_enum` gives an enum the variant `Other` for that.
 
 use std::{fmt, sync::OnceLock};
 
@@ -102,6 +102,8 @@ macro_rules! open_enum {
         impl utoipa::ToSchema for $type {}
     };
 }
+
+pub(crate) use open_enum;
 
 #[cfg(test)]
 mod tests {

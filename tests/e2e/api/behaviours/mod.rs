@@ -5,8 +5,10 @@
 
 mod probe;
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, cluster::wait_success, process::Process, wait_until};
+use bazaar_harness::{Cluster, cluster::wait_success, process::Process, wait::WAIT_MAX, wait_until};
 
 use super::packages::{INSTALL_PYTHON, INSTALL_TYPESCRIPT, shell, wait_installed};
 
@@ -52,7 +54,7 @@ async fn the_typescript_client_behaves_as_the_table_says() -> Result<()> {
 async fn the_rust_client_behaves_as_the_table_says() -> Result<()> {
     let (cluster, _stand_in, later) = start().await?;
     let url = cluster.url();
-    compare(&tokio::time::timeout(bazaar_harness::wait::WAIT_MAX, probe::observe(&url, &later)).await??.join("\n"));
+    compare(&tokio::time::timeout(WAIT_MAX, probe::observe(&url, &later)).await??.join("\n"));
     Ok(())
 }
 
@@ -60,7 +62,11 @@ async fn the_rust_client_behaves_as_the_table_says() -> Result<()> {
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_command_works_with_a_later_server() -> Result<()> {
     let (cluster, _stand_in, later) = start().await?;
-    let arguments = |command: &str| format!("--url {later} {command}");
+    let bazaar = |command: &str| {
+        let program = bazaar_harness::process::binary("bazaar");
+        fs::write(cluster.folder().join("later.log"), "")?;
+        shell(&cluster, "later", &format!("exec '{}' --url {later} {command}", program.display()))
+    };
     for (command, expected) in [
         ("buy S1 1", "order 1"),
         ("lookup S1", "S1"),
@@ -69,9 +75,11 @@ async fn the_command_works_with_a_later_server() -> Result<()> {
         ("basket new buy S1 1 --hold-seconds 600", "basket 1"),
         ("basket cancel 1", "archived"),
     ] {
-        let output = cluster.run_bazaar("later", &arguments(command).split(' ').collect::<Vec<_>>()).await?;
+        let output = wait_success(bazaar(command)?).await?;
         ensure!(output.contains(expected), "{command}: {output}");
     }
-    let cheap = arguments("buy S1 1 --limit-price 0.01 --key k --output json");
-    cluster.run_refused(&cheap.split(' ').collect::<Vec<_>>(), 5, "price_moved").await
+    let mut cheap = bazaar("buy S1 1 --limit-price 0.01 --key k --output json")?;
+    let code = cheap.wait(WAIT_MAX).await?.code();
+    ensure!(code == Some(5) && cheap.output().contains("price_moved"), "{code:?}: {}", cheap.output());
+    Ok(())
 }
