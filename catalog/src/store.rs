@@ -9,7 +9,10 @@ use std::{
     time::Instant,
 };
 
-use bazaar_server::process::open_files;
+use bazaar_server::{
+    process::open_files,
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+};
 use bazaar_shop::{
     Stock, StockName,
     codec::{self, DecodeError},
@@ -33,7 +36,6 @@ const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 /// The size of RocksDB's read cache. It is small, because the catalog reads the files only at its start.
 const BLOCK_CACHE_BYTES: usize = 2 * 1024 * 1024;
 const OPEN_FILES_MAX: usize = 64;
-const INFO_LOGS_MAX: usize = 2;
 
 /// Why the catalog cannot read or write its copy on disk.
 #[derive(Debug, thiserror::Error)]
@@ -190,7 +192,8 @@ fn database_options() -> Options {
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if the system cannot create them.
     options.set_max_file_opening_threads(1);
-    options.set_keep_log_file_num(INFO_LOGS_MAX);
+    options.set_keep_log_file_num(INFO_LOGS_KEPT);
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_max_total_wal_size(2 * WRITE_BUFFER_BYTES as u64);
     options
 }

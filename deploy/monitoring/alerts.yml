@@ -1,5 +1,9 @@
 # Prometheus alerts. They expect the jobs bazaar-frontend, bazaar-catalog and bazaar-replica; docs/guides/operations.md has the
 # scrape configuration. `scripts/check/alerts` checks this file and runs deploy/monitoring/alerts_test.yml.
+#
+# An alert with the severity 'page' means that clients fail or soon will, and that a person can do something about it. A ratio
+# also needs a least number of requests, so that one request of a quiet shop wakes nobody. The runbook shows how to run
+# 'bazaar' with each kind of installation.
 groups:
   - name: orders
     rules:
@@ -36,7 +40,8 @@ groups:
           runbook_url: docs/guides/operations.md#what-runs-out
       - alert: ReplicaMissing
         expr: up{job="bazaar-replica"} == 0
-        for: 1m
+        # Longer than the reboot of a machine.
+        for: 5m
         labels: { severity: page }
         annotations:
           summary: Replica {{ $labels.instance }} is down
@@ -66,7 +71,7 @@ groups:
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaUnreliable
         expr: bazaar_order_problems > 0
-        for: 2m
+        for: 5m
         labels: { severity: page }
         annotations:
           summary: Replica {{ $labels.instance }} reports a stalled or unreachable replica
@@ -88,7 +93,9 @@ groups:
           description: Each election interrupts trades. Look for a replica that lacks CPU or waits for its disk, and for a network that loses packets.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: FsyncSlow
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(bazaar_log_fsync_seconds_bucket[5m]))) > 0.1
+        expr: >
+          histogram_quantile(0.9, sum by (instance, le) (rate(bazaar_log_fsync_seconds_bucket[15m]))) > 0.1
+          and sum by (instance) (increase(bazaar_log_fsync_seconds_bucket{le="+Inf"}[15m])) >= 50
         for: 5m
         labels: { severity: warn }
         annotations:
@@ -100,7 +107,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: A change from the leader did not fit the catalog's copy
-          description: It has loaded the correct data from the leader, but this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
+          description: The catalog has loaded the correct data. Either the replicas were set back to disk snapshots, and the cluster needs a new id, or this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: SnapshotOld
         expr: bazaar_order_last_log_index - bazaar_order_snapshot_index > 1000000
@@ -112,41 +119,44 @@ groups:
           runbook_url: docs/guides/operations.md#when-something-breaks
   - name: clients
     rules:
-      - alert: FrontendMissing
-        expr: up{job="bazaar-frontend"} == 0
+      - alert: NoFrontend
+        expr: absent(up{job="bazaar-frontend"} == 1)
         for: 1m
         labels: { severity: page }
         annotations:
+          summary: No frontend runs
+          description: No client is served. Start a frontend.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: FrontendMissing
+        expr: up{job="bazaar-frontend"} == 0 and on () max(up{job="bazaar-frontend"}) == 1
+        for: 5m
+        labels: { severity: warn }
+        annotations:
           summary: Frontend {{ $labels.instance }} is down
-          description: If it is the only one, no client is served. Start it.
+          description: Clients can use the others. Start it.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ErrorRatio
-        expr: sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
-        for: 2m
+        # The last line ends the alert with the errors, so that those of one failover page nobody.
+        expr: >
+          sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
+          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[5m])) >= 10
+          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[2m])) > 0
+        for: 3m
         labels: { severity: page }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail with a server error"
-          description: bazaar_frontend_failures_total counts errors by kind. The usual causes are a missing leader and a catalog without a lease.
+          description: bazaar_frontend_failures_total counts errors by kind. The usual causes are a missing leader and overload.
           runbook_url: docs/guides/operations.md#when-something-breaks
-      - alert: TradesSlowFast
+      - alert: TradesSlow
         expr: >
-          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[5m])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[5m]))) > 14.4 * 0.01
+          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[5m])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[5m]))) > 0.15
           and
-          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[1h])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[1h]))) > 14.4 * 0.01
+          sum(increase(bazaar_frontend_request_seconds_count{type="trade"}[1h])) - sum(increase(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[1h])) >= 50
+        for: 15m
         labels: { severity: page }
         annotations:
-          summary: Too many trades take longer than 100 ms
-          description: The objective is 99 % within 100 ms over 30 days. At this rate the error budget is spent in two days. The dashboard shows the latency of each stage.
-          runbook_url: docs/guides/operations.md#when-something-breaks
-      - alert: TradesSlowSlow
-        expr: >
-          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[30m])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[30m]))) > 6 * 0.01
-          and
-          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[6h])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[6h]))) > 6 * 0.01
-        labels: { severity: warn }
-        annotations:
-          summary: More trades than planned take longer than 100 ms
-          description: At this rate the error budget of 30 days is spent in five. The dashboard shows the latency of each stage.
+          summary: "{{ $value | humanizePercentage }} of the trades take longer than 100 ms"
+          description: This has lasted for 15 minutes. The Grafana dashboard shows the latency of each stage.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: GatewayFull
         expr: bazaar_frontend_gateway_waiting / bazaar_frontend_gateway_waiting_max > 0.8
@@ -159,53 +169,46 @@ groups:
   - name: catalog
     rules:
       - alert: CatalogSilent
-        expr: bazaar_catalog_serving < 1 or absent(bazaar_catalog_serving)
-        for: 15s
-        labels: { severity: page }
-        annotations:
-          summary: The catalog does not answer lookups
-          description: It is down, or has no lease from a leader. Frontends answer only cached stocks, until their leases end. Start the catalog, or restore a leader.
-          runbook_url: docs/guides/operations.md#when-something-breaks
-      - alert: InvalidationsFail
-        expr: max(bazaar_catalog_suspended_frontends) > 0
+        expr: absent(bazaar_catalog_serving == 1) and on () sum(bazaar_order_is_leader) > 0
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: A frontend does not acknowledge cache invalidations
-          description: It has delayed trades, and works without its cache. The catalog's log names it. Check its host and its link to the catalog.
+          summary: The catalog does not answer lookups
+          description: It is down, or cannot reach the leader. Trades continue. The leader answers the lookups, without any cache, so it has more work.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: CacheLeaseLost
-        expr: bazaar_frontend_cache_leased < 1 and bazaar_frontend_cache_capacity > 0
+        expr: bazaar_frontend_cache_leased < 1 and bazaar_frontend_cache_capacity > 0 and on () max(bazaar_catalog_serving) == 1
         for: 1m
         labels: { severity: warn }
         annotations:
           summary: The cache of {{ $labels.instance }} has no lease
-          description: All its lookups go to the catalog. It cannot reach the catalog, or was suspended because it acknowledged too slowly.
-          runbook_url: docs/guides/operations.md#when-something-breaks
-      - alert: PublishFails
-        expr: rate(bazaar_order_publish_failures_total[5m]) > 0.5
-        for: 2m
-        labels: { severity: warn }
-        annotations:
-          summary: The leader cannot send trades to the catalog
-          description: Trades continue once the catalog's lease has ended, and the order leader answers the lookups. Check that the catalog runs and reaches the leader.
+          description: Its lookups are slower. It cannot reach the catalog, or was suspended because it acknowledged too slowly.
           runbook_url: docs/guides/operations.md#when-something-breaks
   - name: processes
     rules:
       - alert: Warning
         expr: bazaar_warnings > 0
-        for: 1m
+        # Kubernetes can take two minutes to give all pods a changed file.
+        for: 3m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} has a warning about: {{ $labels.topic }}"
-          description: A disk, certificate, token or limit is running out, a clock is wrong, or a file did not load. `bazaar status` has the details.
+          description: A disk, certificate, token or limit is running out, a clock is wrong, a file did not load, machines have different files, or a backup is overdue. `bazaar status` has the details.
+          runbook_url: docs/guides/operations.md#what-runs-out
+      - alert: CertificateExpires
+        expr: min by (instance) (bazaar_tls_certificate_not_after_seconds) - time() < 3 * 86400
+        labels: { severity: page }
+        annotations:
+          summary: A certificate or the authority of {{ $labels.instance }} expires within three days
+          description: New connections will then fail. Renew the certificates. `bazaar status` names the file.
           runbook_url: docs/guides/operations.md#what-runs-out
       - alert: DiskFilling
-        expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 or bazaar_data_free_bytes / bazaar_data_size_bytes < 0.1
+        # On a nearly empty disk, a large import or a repair would look like a trend.
+        expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 and bazaar_data_free_bytes / bazaar_data_size_bytes < 0.6
         for: 15m
         labels: { severity: page }
         annotations:
-          summary: The disk of {{ $labels.instance }} is full or will be within a day
+          summary: The disk of {{ $labels.instance }} will be full within a day
           description: New writes are refused when it is full. Orders are never deleted, so enlarge the disk, or move the data directory to a larger one.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: Restarts
@@ -213,15 +216,19 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} was started {{ $value }} times within 15 minutes"
-          description: The last line of its log gives the reason and the remedy.
+          description: The last line of its log before each start gives the reason and the remedy. If there is none, it was killed, for example for lack of memory.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: MemoryGrows
-        expr: process_resident_memory_bytes{job=~"bazaar-.+"} > 2e9
-        for: 10m
+        # Four fifths of the limits in deploy/kubernetes: 512 MiB, 1 GiB and 2 GiB.
+        expr: >
+          process_resident_memory_bytes{job="bazaar-frontend"} > 0.8 * 512 * 2 ^ 20
+          or process_resident_memory_bytes{job="bazaar-catalog"} > 0.8 * 1024 * 2 ^ 20
+          or process_resident_memory_bytes{job="bazaar-replica"} > 0.8 * 2048 * 2 ^ 20
+        for: 2m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory"
-          description: That is far more than its data and its bounded queues need. Note the load, restart the process in a quiet moment, and report it.
+          description: That is near the limit at which our manifests for Kubernetes kill it. If the load explains it, raise the limit and this threshold. Otherwise restart the process, and report it.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: FilesRunOut
         expr: process_open_fds{job=~"bazaar-.+"} / process_max_fds{job=~"bazaar-.+"} > 0.8
@@ -229,5 +236,5 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its limit of open files"
-          description: At the limit it accepts no more connections. Raise the limit (LimitNOFILE), or find the client that opens so many connections.
+          description: At the limit it accepts no more connections. Raise the limit, or find the client that opens so many connections.
           runbook_url: docs/guides/operations.md#when-something-breaks

@@ -43,14 +43,14 @@ tests:
   - name: a replica and a frontend are down, another replica lags
     interval: 15s
     input_series:
-      - { series: 'up{job="bazaar-replica",instance="r3"}', values: '1x4 0x16' }
-      - { series: 'up{job="bazaar-frontend",instance="f"}', values: '1x4 0x16' }
+      - { series: 'up{job="bazaar-replica",instance="r3"}', values: '1x4 0x30' }
+      - { series: 'up{job="bazaar-frontend",instance="f"}', values: '1x4 0x30' }
       - { series: 'bazaar_order_follower_lag_seconds{instance="r1",replica="2"}', values: '0 20x20' }
     promql_expr_test:
       - expr: 'ALERTS{alertname="ReplicaMissing",alertstate="firing"}'
-        eval_time: 3m
+        eval_time: 7m
         exp_samples: [{ labels: 'ALERTS{alertname="ReplicaMissing",alertstate="firing",instance="r3",job="bazaar-replica",severity="page"}', value: 1 }]
-      - { expr: 'count(ALERTS{alertname="FrontendMissing",alertstate="firing"})', eval_time: 3m, exp_samples: [{ labels: '{}', value: 1 }] }
+      - { expr: 'count(ALERTS{alertname=~"NoFrontend|FrontendMissing",alertstate="firing"})', eval_time: 3m, exp_samples: [{ labels: '{}', value: 1 }] }
       - expr: 'ALERTS{alertname="FollowerBehind",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{ labels: 'ALERTS{alertname="FollowerBehind",alertstate="firing",instance="r1",replica="2",severity="warn"}', value: 1 }]
@@ -92,7 +92,7 @@ tests:
       - { series: 'bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}', values: '0+80x120' }
       - { series: 'bazaar_frontend_request_seconds_count{type="trade"}', values: '0+100x120' }
     promql_expr_test:
-      - expr: 'count(ALERTS{alertname="TradesSlowFast",alertstate="firing"})'
+      - expr: 'count(ALERTS{alertname="TradesSlow",alertstate="firing"})'
         eval_time: 90m
         exp_samples: [{ labels: '{}', value: 1 }]
 
@@ -119,22 +119,45 @@ tests:
         eval_time: 8h
         exp_samples: [{ labels: '{instance="r1"}', value: 1 }]
 
-  - name: the catalog rejects lookups, a frontend is suspended and has no lease
+  - name: a frontend has no lease, and then the catalog rejects lookups
     interval: 15s
     input_series:
-      - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x4 0x20' }
-      - { series: 'bazaar_catalog_suspended_frontends{instance="c"}', values: '0x4 1x20' }
-      - { series: 'bazaar_frontend_cache_leased{instance="f"}', values: '1x4 0x20' }
-      - { series: 'bazaar_frontend_cache_capacity{instance="f"}', values: '5x24' }
-      - { series: 'bazaar_frontend_cache_leased{instance="off"}', values: '0x24' }
-      - { series: 'bazaar_frontend_cache_capacity{instance="off"}', values: '0x24' }
+      - { series: 'bazaar_order_is_leader{instance="r1"}', values: '1x40' }
+      - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x20 0x20' }
+      - { series: 'bazaar_frontend_cache_leased{instance="f"}', values: '1x4 0x36' }
+      - { series: 'bazaar_frontend_cache_capacity{instance="f"}', values: '5x40' }
+      - { series: 'bazaar_frontend_cache_leased{instance="off"}', values: '0x40' }
+      - { series: 'bazaar_frontend_cache_capacity{instance="off"}', values: '0x40' }
     promql_expr_test:
-      - expr: 'count by (alertname) (ALERTS{alertname=~"CatalogSilent|InvalidationsFail|CacheLeaseLost",alertstate="firing"})'
+      - expr: &catalog 'count by (alertname) (ALERTS{alertname=~"CatalogSilent|CacheLeaseLost",alertstate="firing"})'
         eval_time: 4m
-        exp_samples:
-          - { labels: '{alertname="CatalogSilent"}', value: 1 }
-          - { labels: '{alertname="InvalidationsFail"}', value: 1 }
-          - { labels: '{alertname="CacheLeaseLost"}', value: 1 }
+        exp_samples: [{ labels: '{alertname="CacheLeaseLost"}', value: 1 }]
+      - { expr: *catalog, eval_time: 9m, exp_samples: [{ labels: '{alertname="CatalogSilent"}', value: 1 }] }
+
+  - name: a quiet shop has one slow trade, one error and one slow fsync, and a large disk that is nine tenths full
+    interval: 1m
+    input_series:
+      - { series: 'up{job="bazaar-frontend",instance="f"}', values: '1x90' }
+      - { series: 'bazaar_order_is_leader{instance="r1"}', values: '1x90' }
+      - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x90' }
+      - { series: 'bazaar_frontend_request_seconds_count{type="trade"}', values: '0x30 1x30 2x30' }
+      - { series: 'bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}', values: '0x30 1x60' }
+      - { series: 'bazaar_frontend_answers_total{class="5xx"}', values: '0x60 1x30' }
+      - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="0.1"}', values: '0x90' }
+      - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="0.25"}', values: '0x60 1x30' }
+      - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="+Inf"}', values: '0x60 1x30' }
+      - { series: 'bazaar_data_free_bytes{instance="r1"}', values: '90000000000x90' }
+      - { series: 'bazaar_data_size_bytes{instance="r1"}', values: '1000000000000x90' }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS{alertstate="firing"}[90m])', eval_time: 90m, exp_samples: [] }
+
+  - name: a frontend nears its limit of memory, and its certificate has two days left
+    interval: 1m
+    input_series:
+      - { series: 'process_resident_memory_bytes{job="bazaar-frontend",instance="f"}', values: '450000000x5' }
+      - { series: 'bazaar_tls_certificate_not_after_seconds{instance="f",file="a"}', values: '172800x5' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname=~"MemoryGrows|CertificateExpires",alertstate="firing"})', eval_time: 4m, exp_samples: [{ labels: '{}', value: 2 }] }
 
   - name: a process restarts repeatedly and uses much memory
     interval: 1m
@@ -155,7 +178,7 @@ tests:
       - { series: 'bazaar_order_damaged{instance="r2"}', values: '0 1 0x4' }
       - { series: 'bazaar_order_damaged_copies{instance="r2"}', values: '0 0 1x4' }
       - { series: 'bazaar_order_diverged{instance="r3"}', values: '0 1x5' }
-      - { series: 'bazaar_order_problems{instance="r2"}', values: '0 2x5' }
+      - { series: 'bazaar_order_problems{instance="r2"}', values: '2x6' }
     promql_expr_test:
       - expr: 'count by (alertname, instance) (ALERTS{alertname=~"Replica.*",alertstate="firing"})'
         eval_time: 5m

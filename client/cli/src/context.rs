@@ -21,7 +21,7 @@ use crate::{
         frontend::Frontend,
         operator::{OPERATOR_FILE, OperatorConfig},
     },
-    location::{implied_config, nearest_config, resolved},
+    location::{implied_config, is_installed, nearest_config, resolved},
     output::{
         Printer, advice,
         exit::{CliError, Exit},
@@ -84,6 +84,7 @@ impl Context {
         if args.config.is_some() || resolved(&config) != resolved(&nearest_config(has_url)) {
             advice::name_config(&config);
         }
+        advice::note_installed(is_installed(&config) || config.with_file_name(OPERATOR_FILE).exists());
         if let Some(data) = data {
             advice::name_data(data);
         }

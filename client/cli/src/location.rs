@@ -51,6 +51,11 @@ pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_INSTALLED).exists() { CONFIG_INSTALLED.into() } else { CONFIG_DEFAULT.into() }
 }
 
+/// Whether the configuration is in the folder that the package, Compose and Kubernetes use.
+pub(crate) fn is_installed(config: &Path) -> bool {
+    config.parent() == Path::new(CONFIG_INSTALLED).parent()
+}
+
 /// The configuration with which the cluster in `data` was last started.
 pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
     let noted = fs::read_to_string(data.join(CONFIG_NOTE)).ok()?;

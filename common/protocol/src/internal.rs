@@ -10,7 +10,7 @@
 //!
 //! Replicas have further messages among themselves. `docs/internals/leases.md` has the numbered lease rules.
 
-use std::{marker::PhantomData, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, marker::PhantomData, net::SocketAddr, time::Duration};
 
 use bazaar_shop::{
     digest::StocksChecksum,
@@ -90,6 +90,8 @@ pub enum ToReplica {
         frontend: Option<SocketAddr>,
         /// The sender's own warnings, which the replica shows with its health.
         warnings: Vec<String>,
+        /// The replica compares these with its own.
+        fingerprints: Fingerprints,
     },
     /// Asks the leader to put these operations into the log, and to reply with its decisions.
     Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
@@ -100,6 +102,28 @@ pub enum ToReplica {
     /// The frontend is shutting down, so the replica should not report it as lost when its link closes.
     Leave,
 }
+
+/// Something of which all machines must have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Shared {
+    Tokens,
+    Authorities,
+    Settings,
+}
+
+impl Shared {
+    /// The word for it in a message.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Tokens => "tokens",
+            Self::Authorities => "authorities",
+            Self::Settings => "settings",
+        }
+    }
+}
+
+/// A hash of each such thing that a process has loaded.
+pub type Fingerprints = BTreeMap<Shared, u64>;
 
 /// What frontends and the catalog need to know about a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

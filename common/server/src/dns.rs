@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::time::timeout;
 
-/// How long a cached answer is used without a new lookup.
+/// How long the outcome of a lookup is used without a new one, even if it is a failure.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a caller waits for a new answer before it uses the old one.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(20);
@@ -30,8 +30,8 @@ const NAMES_MAX: usize = 1_024;
 
 /// The addresses of one host name. Their port is always 0.
 type Addresses = Arc<[SocketAddr]>;
-/// A running lookup, for which several callers can wait.
-type Lookup = Shared<BoxFuture<'static, Result<Answer, Arc<io::Error>>>>;
+/// A lookup, for which several callers can wait.
+type Lookup = Shared<BoxFuture<'static, Outcome>>;
 
 static NAMES: Names = Names { entries: Mutex::new(BTreeMap::new()), fresh_for: FRESH_FOR };
 
@@ -45,21 +45,21 @@ struct Names {
 #[derive(Default)]
 struct CacheEntry {
     /// The result of the last successful lookup, or `None` if there was none yet.
-    answer: Option<Answer>,
-    /// The lookup that is running, or that has finished and whose result is not stored in `answer` yet.
+    answer: Option<Addresses>,
+    /// The newest lookup, which may still be running.
     lookup: Option<Lookup>,
 }
 
-/// The addresses that a lookup has found, and the time at which they arrived.
+/// How and when a lookup has ended.
 #[derive(Clone)]
-struct Answer {
-    addresses: Addresses,
+struct Outcome {
+    result: Result<Addresses, Arc<io::Error>>,
     at: Instant,
 }
 
 impl Names {
-    /// Returns the addresses of `host`. If the cached answer is missing or no longer fresh, starts `look_up`, unless a
-    /// lookup is running already. If that lookup is slow or fails, an old answer is returned where there is one.
+    /// Returns the addresses of `host`. Starts `look_up`, unless a lookup is running or has just ended. If the lookup is
+    /// slow or fails, an old answer is returned where there is one.
     async fn find<F>(&self, host: &str, look_up: impl FnOnce(String) -> F) -> io::Result<Addresses>
     where
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
@@ -70,24 +70,24 @@ impl Names {
                 entries.clear();
             }
             let entry = entries.entry(host.to_owned()).or_default();
-            entry.take_answer();
-            if let Some(answer) = entry.answer.as_ref().filter(|answer| answer.at.elapsed() < self.fresh_for) {
-                return Ok(Arc::clone(&answer.addresses));
+            if entry.take_answer().is_some_and(|ended| ended.elapsed() >= self.fresh_for) {
+                entry.lookup = None;
             }
             let lookup = entry.lookup.get_or_insert_with(|| {
-                let answer = look_up(host.to_owned()).map_ok(|addresses| Answer { addresses, at: Instant::now() });
+                let ended = |result: io::Result<_>| Outcome { result: result.map_err(Arc::new), at: Instant::now() };
                 // The lookup runs in its own task, so that it continues after all callers have given up.
-                let answer = tokio::spawn(answer);
-                let answer = async { answer.await.map_err(io::Error::other).flatten().map_err(Arc::new) };
-                answer.boxed().shared()
+                let task = tokio::spawn(look_up(host.to_owned()).map(ended));
+                task.unwrap_or_else(move |panic| ended(Err(io::Error::other(panic)))).boxed().shared()
             });
             (entry.answer.clone(), lookup.clone())
         };
-        let answer = match previous {
-            None => lookup.await.map_err(io::Error::other)?,
-            Some(previous) => timeout(REFRESH_TIMEOUT, lookup).await.ok().and_then(Result::ok).unwrap_or(previous),
-        };
-        Ok(answer.addresses)
+        match previous {
+            None => lookup.await.result.map_err(io::Error::other),
+            Some(previous) => {
+                let outcome = timeout(REFRESH_TIMEOUT, lookup).await;
+                Ok(outcome.ok().and_then(|outcome| outcome.result.ok()).unwrap_or(previous))
+            }
+        }
     }
 
     /// Whether the cache has an answer for `host`, however old.
@@ -104,12 +104,12 @@ impl Names {
 }
 
 impl CacheEntry {
-    /// If the running lookup has finished, stores its answer. After a failed lookup, the previous answer stays.
-    fn take_answer(&mut self) {
-        if let Some(answer) = self.lookup.as_ref().and_then(|lookup| lookup.clone().now_or_never()) {
-            self.answer = answer.ok().or(self.answer.take());
-            self.lookup = None;
-        }
+    /// If the newest lookup has ended, stores its answer and returns when it ended. After a failed lookup, the previous
+    /// answer stays.
+    fn take_answer(&mut self) -> Option<Instant> {
+        let Outcome { result, at } = self.lookup.clone()?.now_or_never()?;
+        self.answer = result.ok().or(self.answer.take());
+        Some(at)
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     async fn unused(_: String) -> io::Result<Addresses> {
-        panic!("the previous lookup should still be running")
+        panic!("the previous lookup should still be in use")
     }
 
     #[tokio::test]
@@ -191,6 +191,14 @@ mod tests {
         assert!(timeout(Duration::ZERO, names.find("peer", look_up)).await.is_err());
         answer.send(addresses(1)).unwrap();
         assert_eq!(names.find("peer", unused).await.unwrap(), addresses(1));
+    }
+
+    #[tokio::test]
+    async fn a_failed_lookup_is_not_repeated_at_once() {
+        let names = Names { entries: Mutex::default(), fresh_for: Duration::MAX };
+        let vanished = async |_| Err(io::Error::other("no such name"));
+        assert_eq!(names.find("peer", vanished).await.unwrap_err().to_string(), "no such name");
+        assert_eq!(names.find("peer", unused).await.unwrap_err().to_string(), "no such name");
     }
 
     #[tokio::test]

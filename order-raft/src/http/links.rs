@@ -19,7 +19,7 @@ use bazaar_server::{
     http::fair::{Client, Pool},
     link::{Hello, Link, LinkSender},
     process::open_files,
-    security::tls::Identity,
+    security::{agreement::Comparison, tls::Identity},
 };
 use bazaar_shop::Operation;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -98,6 +98,7 @@ impl LinkedClient {
         status.mark_changed();
         // A frontend's public address. It stays `None` until a health check names one.
         let mut public = None;
+        let (own_name, mut comparison) = (format!("replica {}", self.node.id()), Comparison::default());
         let last_state = loop {
             let received = tokio::select! {
                 biased;
@@ -113,13 +114,15 @@ impl LinkedClient {
                 self.node.heard_frontend();
             }
             match message {
-                ToReplica::CheckHealth { frontend, warnings } => {
-                    public = frontend.or(public);
+                ToReplica::CheckHealth { frontend, warnings, fingerprints } => {
+                    public = frontend.filter(|_| self.who == Identity::Frontend).or(public);
+                    comparison.update(&own_name, &self.name(public), &fingerprints, Instant::now());
                     self.node.heard_warnings.lock().insert(self.name(public), warnings);
                     self.note(public, if self.link.is_unstable() { LinkState::Unstable } else { LinkState::Up });
                     self.link.offer(&self.node.report());
                 }
-                ToReplica::Lead => self.node.offer_to_lead(),
+                ToReplica::Lead if self.who == Identity::Frontend => self.node.offer_to_lead(),
+                ToReplica::Lead => {}
                 ToReplica::Leave => break LinkState::Stopped,
                 ToReplica::Submit(..) | ToReplica::Read(..) => calls.push(cause.scope(self.execute(message))),
             }
@@ -166,8 +169,12 @@ impl LinkedClient {
         submit(&self.node, operations).await
     }
 
-    /// Executes queries, unless together they could return too many items.
+    /// Executes the queries of a frontend, unless together they could return too many items.
     async fn read(&self, queries: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
+        // The catalog gets the stocks over its other link, and has no business with orders, baskets and accounts.
+        if self.who != Identity::Frontend {
+            return Err(ApiError::new(ErrorKind::Forbidden, format!("{} may not read over this link", self.who)));
+        }
         if queries.iter().map(Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
             return Err(ApiError::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
         }

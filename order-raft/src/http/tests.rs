@@ -190,6 +190,17 @@ async fn the_catalog_submits_no_trade_even_among_listings() {
     assert_eq!(submit(vec![list()]).await, Ok(()));
 }
 
+#[tokio::test]
+async fn only_a_frontend_reads_over_its_link() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    for (who, expected) in [(Identity::Frontend, None), (Identity::Catalog, Some(ErrorKind::Forbidden))] {
+        let link = link(&cluster, who).await;
+        let reply = in_time(link.call(|caller| ToReplica::Read(vec![OrderByNumber(1).into()], caller), None)).await;
+        assert_eq!(reply.unwrap().err().map(|refusal| ApiError::from(refusal).kind), expected, "{who}");
+    }
+}
+
 /// After a restore, a version from the old cluster can stand for another price.
 #[tokio::test]
 async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_cluster() {

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
 use bazaar_server::{
+    backup::overdue,
     storage::disk::{Disk, Room},
     telemetry::warnings::{self, Topic},
     ticks,
@@ -24,8 +25,14 @@ use crate::{membership::is_quorum, raft::types::RaftId, state_machine::condition
 /// How often the free disk space is measured. At 100,000 orders a second, a disk loses about 7 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(300);
 
-/// Records the room on this replica's disk, and warns when the stocks or the holds near their limit. Never returns.
+/// Warns of whatever runs out or is overdue. Never returns.
 pub(super) async fn watch(node: &Node) {
+    // The backups may be on a network disk that hangs, which must not hold up the other checks.
+    tokio::join!(watch_room(node), overdue::watch(&node.data));
+}
+
+/// Records the room on this replica's disk, and warns when the stocks or the holds near their limit. Never returns.
+async fn watch_room(node: &Node) {
     let mut disk = Disk::new(&node.data);
     let mut ticks = ticks(CHECK_EVERY);
     loop {

@@ -25,23 +25,25 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to win its election and commit its first entry.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The successor of the leadership transfer in progress. The leader accepts no trades or reads meanwhile.
+/// The leadership transfer in progress: its successor, and the term that it ends. The leader accepts no trades or reads
+/// for the rest of that term.
 #[derive(Debug, Default)]
-pub(super) struct Handover(Mutex<Option<ReplicaId>>);
+pub(super) struct Handover(Mutex<Option<(ReplicaId, u64)>>);
 
 impl Handover {
-    /// The replica to which the leadership is being transferred; `None` if no transfer is in progress.
-    pub(super) fn successor(&self) -> Option<ReplicaId> {
-        *self.0.lock()
+    /// The replica to which the leadership of `term` is being transferred, if any. Any election ends a transfer, also one
+    /// that this replica wins.
+    pub(super) fn successor(&self, term: u64) -> Option<ReplicaId> {
+        self.0.lock().and_then(|(to, ends)| (ends == term).then_some(to))
     }
 
     /// Marks a transfer to the replica `to` as in progress. Returns `None` if another transfer is in progress.
-    fn begin(&self, to: ReplicaId) -> Option<HandoverGuard<'_>> {
-        let mut successor = self.0.lock();
-        if successor.is_some() {
+    fn begin(&self, to: ReplicaId, term: u64) -> Option<HandoverGuard<'_>> {
+        let mut transfer = self.0.lock();
+        if transfer.is_some() {
             return None;
         }
-        *successor = Some(to);
+        *transfer = Some((to, term));
         Some(HandoverGuard(self))
     }
 }
@@ -81,20 +83,36 @@ impl Node {
         self.hand_over_to(to, why).await
     }
 
-    /// Whether a follower could take over: it answers, stores entries, has room on its disk, and can read all its data.
+    /// Whether a follower could take over: it answers, stores entries in time, has room on its disk, and can read all its
+    /// data.
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         self.why_not_working(report, id).is_none()
+            && self.too_slow_sync(id).is_none()
             && !self.peers.get(id).status().is_some_and(|status| status.is_damaged)
+    }
+
+    /// The time that a follower needs for a sync, if that is far longer than the quorum needs. Trades do not wait for such
+    /// a follower, but during a transfer to it they would. It would also lose its election, because the timers of the
+    /// others allow only for the disks of a quorum.
+    fn too_slow_sync(&self, id: RaftId) -> Option<Duration> {
+        let of_quorum = *self.peers.quorum_sync_time.lock();
+        self.peers.get(id).status().map(|status| status.sync_time).filter(|time| self.is_far_slower(*time, of_quorum))
+    }
+
+    /// Compares two times for a sync. A difference below the election timeout does not count.
+    fn is_far_slower(&self, time: Duration, other: Duration) -> bool {
+        time > 2 * other + Duration::from_millis(self.config.raft.election_min_ms)
     }
 
     /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
     /// leader. The leader accepts if no frontend reaches it. Does nothing unless this replica is a voter that hears its
-    /// leader.
+    /// leader, and its disk is not far slower.
     pub fn offer_to_lead(&self) {
         let report = self.raft_metrics();
         let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
         let Some(leader) = report.current_leader else { return };
-        if !is_voter || !self.hears_leader() {
+        let leaders_sync = self.peers.get(leader).status().map(|status| status.sync_time).unwrap_or_default();
+        if !is_voter || !self.hears_leader() || self.is_far_slower(self.log.sync_time(), leaders_sync) {
             return;
         }
         // Mark the present leader as unreachable for frontends. Otherwise, after taking over, this replica might give
@@ -109,8 +127,8 @@ impl Node {
     /// election, and waits until it leads.
     ///
     /// # Errors
-    /// `transfer_failed`: the voter does not answer or lags, and nothing happened; or it did not take over in time.
-    /// Only an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
+    /// `transfer_failed`: the voter is slow, does not answer or lags, and nothing happened; or it did not take over. Only
+    /// an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
     pub async fn hand_over_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let result = self.transfer(to, why).await;
         if let Err(error) = &result {
@@ -133,37 +151,55 @@ impl Node {
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
         let report = self.raft_metrics();
-        // These two checks come first, while trades still flow. A transfer to a dead or lagging voter would stop
+        let term = report.current_term;
+        // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
         // trading until openraft's timer starts the next election.
+        if let Some(time) = self.too_slow_sync(to) {
+            return Err(failed(&format!("cannot take over: its disk needs {} ms for a sync", time.as_millis())));
+        }
+        // Fix the limits now. The successor's disk may become slower, and trades must not wait longer for that.
+        let [catch_up_limit, take_over_limit] =
+            [CATCH_UP_TIMEOUT, TAKE_OVER_TIMEOUT].map(|work| self.peers.get(to).timeout(work));
         if !self.answers_within(ANSWER_TIMEOUT, to).await {
             return Err(ApiError::new(ErrorKind::TransferFailed, self.why_silent(&report, to)));
         }
         if lag_entries(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
             return Err(failed("lags too far behind to take over; try again when it has caught up"));
         }
+        // The mark below counts only in `term`, so a transfer must not begin in a later one.
+        if self.status().term != term {
+            return Err(failed("cannot take over: there has been an election meanwhile"));
+        }
         // While the guard exists, `admit` rejects new requests. The log stops growing, so the successor can reach its
         // end.
-        let Some(_guard) = self.handover.begin(to.replica) else {
+        let Some(_guard) = self.handover.begin(to.replica, term) else {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
-        self.events.note(report.current_term, EventDetails::Transferring { to: to.replica, reason: why.into() });
+        self.events.note(term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // Wait until the successor has the whole log, because it would otherwise reject the transfer.
-        let caught_up = |report: &RaftMetrics| !report.state.is_leader() || lag_entries(report, to) == Some(0);
-        let has_caught_up = self.wait_until(self.peers.get(to).timeout(CATCH_UP_TIMEOUT), caught_up).await;
-        if !has_caught_up {
+        let is_over = |report: &RaftMetrics| !report.state.is_leader() || report.current_term != term;
+        if !self.wait_until(catch_up_limit, |report| is_over(report) || lag_entries(report, to) == Some(0)).await {
             return Err(failed("did not receive the rest of the log in time"));
         }
-        // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
-        let transferred = self.raft.trigger().transfer_leader(to).await;
-        transferred.map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))?;
-        // Wait for the new leader's first commit. A stopping replica closes its databases next, which would slow that
+        if !is_over(&self.raft_metrics()) {
+            // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
+            let transferred = self.raft.trigger().transfer_leader(to).await;
+            transferred.map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))?;
+        }
+        // Wait for the next leader's first commit. A stopping replica closes its databases next, which would slow that
         // commit down.
         let settled = |report: &RaftMetrics| {
             let committed = report.local_committed.is_some_and(|id| id.leader_id.term == report.current_term);
-            committed && report.current_leader.is_some_and(|leader| leader != self.raft_id)
+            let is_replaced = report.current_leader.is_some_and(|leader| leader != self.raft_id);
+            committed && (is_replaced || (report.state.is_leader() && report.current_term > term))
         };
-        let took_over = self.wait_until(self.peers.get(to).timeout(TAKE_OVER_TIMEOUT), settled).await;
-        if took_over { Ok(()) } else { Err(failed("did not take over in time")) }
+        if !self.wait_until(take_over_limit, settled).await {
+            return Err(failed("did not take over in time"));
+        }
+        if self.raft_metrics().state.is_leader() {
+            return Err(failed("did not take over; the old leader was elected again"));
+        }
+        Ok(())
     }
 
     /// Waits until the condition `holds` is true of Raft's metrics, and then returns true. Returns false if `limit`
@@ -227,14 +263,14 @@ mod tests {
     use super::Handover;
 
     #[test]
-    fn one_handover_runs_at_a_time_and_ends_when_its_guard_is_dropped() {
+    fn one_handover_runs_at_a_time_and_ends_with_its_term_or_its_guard() {
         let handover = Handover::default();
-        let guard = handover.begin(2);
+        let guard = handover.begin(2, 7);
         assert!(guard.is_some());
-        assert_eq!(handover.successor(), Some(2));
-        assert!(handover.begin(3).is_none());
+        assert_eq!([7, 8].map(|term| handover.successor(term)), [Some(2), None]);
+        assert!(handover.begin(3, 7).is_none());
         drop(guard);
-        assert_eq!(handover.successor(), None);
-        assert!(handover.begin(3).is_some());
+        assert_eq!(handover.successor(7), None);
+        assert!(handover.begin(3, 7).is_some());
     }
 }

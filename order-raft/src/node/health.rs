@@ -6,7 +6,10 @@ use std::{
 };
 
 use bazaar_protocol::api::{Health, ReplicaProblem, Role};
-use bazaar_server::link::isolation;
+use bazaar_server::{
+    link::isolation,
+    telemetry::warnings::{self, Topic},
+};
 use bazaar_shop::version;
 
 use super::Node;
@@ -46,6 +49,7 @@ impl Node {
             voters: self.voters(),
             problems: self.problems(),
             warnings: self.warnings(),
+            disagreement: warnings::of(Topic::Disagreement).into_iter().next(),
             no_space: status.role == Role::Leader && self.lacks_space(),
             sync_ms: self.log.sync_time().as_millis() as u64,
             isolated: isolation::is_isolated(),
@@ -58,7 +62,7 @@ impl Node {
     /// of the process. Processes without warnings are left out.
     fn warnings(&self) -> BTreeMap<String, Vec<String>> {
         let mut all = self.heard_warnings.lock().clone();
-        all.insert(format!("replica {}", self.id()), bazaar_server::telemetry::warnings::all());
+        all.insert(format!("replica {}", self.id()), warnings::all());
         all.retain(|_, warnings| !warnings.is_empty());
         all
     }

@@ -301,7 +301,7 @@ impl Node {
     /// `not_leader`, `no_leader` or `no_quorum`; nothing was proposed.
     pub(crate) fn admit(&self) -> Result<ReplicaStatus, ApiError> {
         let status = self.status();
-        if let Some(successor) = self.handover.successor() {
+        if let Some(successor) = self.handover.successor(status.term) {
             let text = format!("the leader is transferring its leadership to replica {successor}; try again");
             return Err(ApiError::new(ErrorKind::NoLeader, text)
                 .with_outcome(CommitStatus::NotApplied)

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use bazaar_server::process::open_files;
+use bazaar_server::{
+    process::open_files,
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+};
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, Options};
 
 use super::families::{META, ORDERS, OUTCOMES, ROWS, STOCKS};
@@ -33,7 +36,8 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_atomic_flush(true);
-    options.set_keep_log_file_num(2);
+    options.set_keep_log_file_num(INFO_LOGS_KEPT);
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_max_background_jobs(2);
     Ok(DB::open_cf_descriptors(&options, path, families())?)
 }

@@ -94,7 +94,7 @@ fn as_operator(commands: &str) -> Result<()> {
     }
     // All processes end with the first one of their PID namespace.
     let output = Command::new("unshare")
-        .args(["--pid", "--kill-child", "--mount-proc", "timeout", "300", "bash", "-euc", PREPARE, "bash"])
+        .args(["--pid", "--kill-child", "--mount-proc", "timeout", "420", "bash", "-euc", PREPARE, "bash"])
         .arg(format!("exec 2>&1; trap 'tail -n 8 $MACHINES/*/*.log' ERR; set -E; {HELPERS}{commands}"))
         .current_dir(&folder)
         .env_clear()
@@ -111,9 +111,9 @@ fn as_operator(commands: &str) -> Result<()> {
 
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
-fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
+fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
     let [install, shell, update, trust, retire, replace, restore] = guide()?;
-    ensure!(install.lines().count() <= 10 && !install.contains([';', '&', '|']), "more than ten commands:\n{install}");
+    ensure!(install.lines().count() <= 5 && !install.contains([';', '&', '|']), "more than five commands:\n{install}");
     as_operator(&format!(
         r#"first=10.0.0.1
         {install}{shell}{ACCESS}{NOT_PERMITTED}
@@ -128,6 +128,17 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         # Each frontend reloads the tokens in its own time, and the command can use any of them.
         until denied "lacks the scope 'trade'" workload --token $(head -1 token); do sleep 0.2; done
 
+        # A machine that misses a change of the tokens is named, and the hosts after it can still get the change.
+        sed -i s/auditor/former/ bundles/operator/tokens.toml
+        echo install >$MACHINES/2/fails
+        says 'done with it: 1; not done: 2 3' bundles/deploy install
+        bundles/deploy install 3
+        until says 'replica 2 have different tokens' bazaar status; do sleep 0.2; done
+        says ^Degraded bazaar status
+        ssh 10.0.0.2 systemctl enable bazaar-backup.timer
+        bundles/deploy install 2
+        until says Healthy bazaar status; do sleep 0.2; done
+
         bazaar workload --requests 10 --clients 1 --all-stocks --records acknowledged
         cp -r bundles/operator stale
         {trust}
@@ -135,6 +146,8 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         cat $MACHINES/*/*.pid | cmp pids
         curl --fail --cacert bundles/monitor/certs/authority.pem --cert $monitor.pem --key $monitor.key \
           --remote-name https://10.0.0.2:{{8082,16026}}/metrics --remote-name https://10.0.0.1:8087/metrics
+        ssh 10.0.0.2 'setpriv --reuid=bazaar --regid=bazaar --clear-groups bazaar backup - >/dev/null'
+        exits 1 test -e $MACHINES/3/etc/bazaar/certs/operator.key
         says 'invalid peer certificate' bazaar members list --config stale/cluster.toml
         leader=$(bazaar members list | awk '$3 == "leader" {{ print $1 }}')
         ssh 10.0.0.$leader systemctl kill bazaar-order-raft@$leader
@@ -142,7 +155,17 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         ssh 10.0.0.$leader systemctl start bazaar-order-raft@$leader
 
         bazaar backup orders.backup
+        # The restore needs no setting of the shell. It can be repeated after a failure, and keeps what was traded after
+        # the first replicas had started.
+        unset BAZAAR_CONFIG
+        echo backup=numbered >$MACHINES/3/fails
+        says 'done with it: 1 2; not done: 3' {restore}
+        echo start >$MACHINES/3/fails
+        says 'only starts the replicas' {restore}
+        {shell}
+        until bazaar buy GameStart 1 --key after-restore; do sleep 0.2; done
         {restore}
+        bazaar order --key after-restore
         until says '"cluster_id": *"restored-' bazaar orders --output json; do sleep 0.2; done
         until says Healthy bazaar status; do sleep 0.2; done
 
@@ -151,7 +174,13 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         bazaar buy GameStart 1
         {replace}
         bazaar ready --wait-s 60
-        bazaar check --records acknowledged"#
+        bazaar check --records acknowledged
+
+        # One survivor is enough for a new cluster.
+        for n in 4 2 3; do ssh 10.0.0.$n systemctl stop bazaar-order-raft@${{n/4/1}}; done
+        cp -r $MACHINES/2/lib/bazaar/replica-2 survivor
+        bundles/deploy restore survivor >recovered
+        grep 'may be missing' recovered"#
     ))
 }
 
@@ -177,14 +206,13 @@ fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() 
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_let_in() -> Result<()> {
     let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
-    let upgrade = block("operations.md", "for process in frontend:8080")?;
+    let upgrade = block("operations.md", "/usr/share/bazaar/deploy install")?;
     let replace = block("replicas.md", "systemctl stop bazaar-order-raft@2")?;
-    let restore = block("backup.md", "sudo bazaar restore")?;
+    let restore = block("backup.md", "/usr/share/bazaar/deploy restore")?;
     let afresh = block("backup.md", "sudo rm -rf")?;
     let certificates = block("deploy.md", "bazaar certs init")?;
     let token = block("deploy.md", "bazaar tokens new")?;
     let renew = block("deploy.md", "bazaar certs renew")?;
-    let upgrade_with_tls = upgrade.replace("http:", "https:");
     let procedures = format!(
         "{replace}
         bazaar buy GameStart 1
@@ -204,7 +232,7 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         {certificates}{token}
         says 'missing token' env -u BAZAAR_TOKEN bazaar sell GameStart 5000
         # The services must be able to read what root has renewed, and the backup timer the operator's key.
-        {renew}{upgrade_with_tls}
+        {renew}{upgrade}
         bazaar ready --wait-s 60
         setpriv --reuid=bazaar --regid=bazaar --clear-groups env -iC / /usr/local/bin/bazaar backup - >/dev/null
         umask 022

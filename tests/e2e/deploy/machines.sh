@@ -3,9 +3,9 @@
 # and its own /etc, /var/lib and home directory in $MACHINES/N.
 set -euo pipefail
 
-# Runs a command line on the machine whose address is 10.0.0.N.
+# Runs a command line on the machine whose address or name ends in N.
 enter() {
-  export MACHINE=$MACHINES/${1##*.}
+  export MACHINE=$MACHINES/${1: -1}
   shift
   unset BAZAAR_CONFIG
   if [ ! -d "$MACHINE/etc" ]; then
@@ -54,14 +54,19 @@ stop() {
 }
 
 case ${0##*/} in
-  sudo) exec "$@" ;;
+  sudo)
+    # A test can make one command fail, as a mistyped password does, by writing a part of it into this file.
+    if [ -e "$MACHINE/fails" ] && [[ $* = *"$(cat "$MACHINE/fails")"* ]]; then rm "$MACHINE/fails"; exit 1; fi
+    exec "${@/#\/usr\/share\/bazaar/$UNITS}" ;;
   apt | apt-get) install_package "$@" ;;
   ssh) [ "$1" != -t ] || shift; enter "$@" ;;
-  scp) host=${!#}; ssh "${host%:}" "cd $PWD; cp ${*:1:$#-1} \$MACHINE/home" ;;
+  scp) host=${!#}; ssh "${host%:*}" "cd $PWD; cp -r ${*:2:$#-2} \$MACHINE/home/${host##*:}" ;;
   systemctl)
     for unit in "${@:2}"; do
       case $1/$unit in
-        */--now) ;;
+        */--*) ;;
+        is-enabled/*) [ -e "$MACHINE/$unit" ] && echo enabled ;;
+        enable/*.timer) touch "$MACHINE/$unit" ;;
         enable/*) [ "$2" != --now ] || start ;;
         start/*) start ;;
         *restart/*) stop TERM; start ;;

@@ -21,12 +21,14 @@ docker() {
   read -r -u 3 code
   return "$code"
 }
+export -f docker
 file=$(echo orders-*.backup)"#;
 
 impl Project {
     /// Runs the block that contains these words.
     async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
-        let script = format!("{DOCKER}\n{}", block(guide, words)?);
+        let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
+        let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
         let mut shell = Command::new("timeout");
         shell.current_dir(&self.folder);
         let mut shell =
@@ -92,7 +94,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
-    project.follow_guide("backup.md", "bazaar restore - ").await?;
+    project.follow_guide("backup.md", "compose/restore").await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 

@@ -13,9 +13,10 @@ use tempfile::TempDir;
 use crate::{cluster::PATIENT_TIMEOUTS, command::run, ports::Ports, process::binary, project};
 
 /// Blocks with these words need the machines and containers of `tests/e2e/deploy`. All others run here.
-const NOT_RUN: [&str; 3] = ["sudo systemctl ", "sudo install ", "docker compose "];
+const NOT_RUN: [&str; 5] =
+    ["sudo systemctl ", "sudo install ", "sudo /usr/share/bazaar/", "docker compose ", "deploy/compose/"];
 /// Blocks in these languages are not commands.
-const DATA_LANGUAGES: [&str; 4] = ["json", "toml", "yaml", "text"];
+const DATA_LANGUAGES: [&str; 5] = ["json", "python", "toml", "yaml", "text"];
 
 /// The heading and the commands of each section that has any. Fails for a block that may hide commands.
 pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {

@@ -10,6 +10,9 @@ use crate::output::{
 /// Says what failed and what to do next. `url` is the process that did not answer as expected.
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     match failure {
+        Failure::Refused(_) if !advice::is_local() => {
+            format!("cannot connect to {url}; see {}", advice::quoted("status"))
+        }
         Failure::Refused(_) => {
             format!("cannot connect to {url}; start a cluster with {}, or check --url", advice::quoted("cluster start"))
         }

@@ -10,6 +10,9 @@
 //! the user sees   stop it with: /opt/bazaar cluster stop --data /srv/a
 //! ```
 //!
+//! `bazaar cluster` controls only a local cluster. If systemd, Compose or Kubernetes runs the processes, it would start a
+//! second cluster beside them. So advice on starting and stopping uses `control`, which then names the guide.
+//!
 //! Nothing changes a finished message. Text from a server or from the user is therefore printed as it is.
 
 use std::{
@@ -39,6 +42,28 @@ static PROGRAM: LazyLock<String> = LazyLock::new(|| {
 static CONFIG: OnceLock<String> = OnceLock::new();
 static DATA: OnceLock<String> = OnceLock::new();
 static URL: OnceLock<String> = OnceLock::new();
+
+/// Whether something other than `bazaar cluster` runs the processes of the user's cluster.
+static IS_INSTALLED: OnceLock<bool> = OnceLock::new();
+
+/// Records whether systemd, Compose or Kubernetes runs the user's cluster. Only the first call has an effect.
+pub(crate) fn note_installed(is_installed: bool) {
+    IS_INSTALLED.get_or_init(|| is_installed);
+}
+
+/// Whether `bazaar cluster` can start and stop the processes of the user's cluster.
+pub(crate) fn is_local() -> bool {
+    DATA.get().is_some() || IS_INSTALLED.get() != Some(&true)
+}
+
+/// Says how to start or stop processes: with this `bazaar cluster` command if it would work, and else by the guide.
+pub(crate) fn control(local: impl fmt::Display) -> String {
+    if is_local() {
+        format!("with: {local}")
+    } else {
+        "as \"Start and stop\" in docs/guides/operations.md shows".into()
+    }
+}
 
 /// Adds `--config` with this file to all commands that are built from now on. Only the first call has an effect.
 pub(crate) fn name_config(file: &Path) {

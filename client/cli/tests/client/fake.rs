@@ -193,9 +193,9 @@ fn error(kind: ErrorKind) -> Response {
     let status = StatusCode::from_u16(kind.status()).unwrap();
     // Commands show the message, so a test can tell from it which error has ended a command.
     let mut body = json!({"error": {"code": kind.status(), "message": kind.as_str(), "kind": kind}});
-    // Only trades get errors of these kinds here.
+    // Only changes get errors of these kinds here.
     match kind {
-        ErrorKind::InsufficientQuantity => body["error"]["outcome"] = "not_applied".into(),
+        ErrorKind::InsufficientQuantity | ErrorKind::AlreadyListed => body["error"]["outcome"] = "not_applied".into(),
         ErrorKind::NoLeader | ErrorKind::OutcomeUnknown => body["error"]["outcome"] = "unknown".into(),
         _ => {}
     }

@@ -16,6 +16,7 @@
 //! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
 //! before it creates a file, so a forged backup cannot write outside the target folder.
 
+pub mod overdue;
 #[cfg(test)]
 mod tests;
 

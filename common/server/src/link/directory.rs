@@ -147,16 +147,17 @@ impl Directory {
         found
     }
 
-    /// Detects that this process cannot reach the leader although a follower can. Returns the ids of that follower and
+    /// Detects that this process cannot reach the leader although followers can. Returns the ids of each such follower and
     /// of the leader, in this order.
-    pub fn unreachable_leader(&self) -> Option<(ReplicaId, ReplicaId)> {
+    pub fn unreachable_leader(&self) -> Vec<(ReplicaId, ReplicaId)> {
         if self.leader().is_some() {
-            return None;
+            return Vec::new();
         }
-        self.addresses().find_map(|(id, _)| {
+        let with_leader = |(id, _)| {
             let leader = self.report(id).filter(|report| report.role == Role::Follower && report.ready)?.leader?;
             matches!(self.replicas.get(&leader)?.health, Some(Err(_))).then_some((id, leader))
-        })
+        };
+        self.addresses().filter_map(with_leader).collect()
     }
 
     /// Returns the cluster that has replaced the one of this process, if there is one. Most voters must belong to it,
@@ -235,7 +236,7 @@ impl Directory {
         let reachable = self.voters().filter(|(id, _)| self.report(**id).is_some()).count();
         let (kind, reason) = if reachable < quorum {
             (ErrorKind::NoQuorum, format!("{reachable} of {total} replicas reachable, need {quorum}"))
-        } else if let Some((_, leader)) = self.unreachable_leader() {
+        } else if let Some((_, leader)) = self.unreachable_leader().first() {
             (ErrorKind::NoLeader, format!("replica {leader} leads, but this process cannot reach it"))
         } else {
             (ErrorKind::NoLeader, format!("no leader yet, {reachable} of {total} replicas reachable"))
@@ -365,7 +366,7 @@ mod tests {
             "1 of 3 replicas reachable, need 2 (replica 2: connection refused, replica 3: timeout); try again";
         assert_eq!(error.message, expected);
         directory.reported(2, &"a".into(), following(3, 5));
-        assert_eq!(directory.unreachable_leader(), Some((2, 3)));
+        assert_eq!(directory.unreachable_leader()[0], (2, 3));
         assert!(directory.why_no_leader().message.starts_with("replica 3 leads, but this process cannot reach it"));
     }
 }

@@ -165,7 +165,7 @@ impl Replicas {
     /// Asks every replica for its status, from the highest id down. Replicas also report changes unasked.
     async fn check_health(&self) -> Infallible {
         let mut ticks = ticks(self.check_every);
-        let mut was_unreachable = None;
+        let mut was_unreachable = Vec::new();
         let mut checks_in_a_row = 0;
         loop {
             ticks.tick().await;
@@ -180,11 +180,14 @@ impl Replicas {
             // If a frontend cannot reach the leader but a follower can, the frontend asks that follower to take over.
             // It waits for two such checks in a row, because a follower needs a moment to notice that its leader is
             // gone.
-            let unreachable = if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { None };
-            checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_u64 };
+            let unreachable =
+                if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { Vec::new() };
+            checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_usize };
             was_unreachable = unreachable;
-            if let Some((follower, leader)) = unreachable
-                && checks_in_a_row >= 2
+            // It asks the followers in turn, because one of them may be unfit to lead.
+            if checks_in_a_row >= 2
+                && let Some(&(follower, leader)) =
+                    was_unreachable.get((checks_in_a_row - 2) % was_unreachable.len().max(1))
                 && let Some(link) = self.link(follower)
             {
                 if checks_in_a_row == 2 {
@@ -202,7 +205,11 @@ impl Replicas {
     /// Builds the message that asks a replica for its status. It also carries the warnings of this process and, for a
     /// frontend, its public address.
     fn health_check(&self) -> ToReplica {
-        ToReplica::CheckHealth { frontend: self.public(), warnings: crate::telemetry::warnings::all() }
+        ToReplica::CheckHealth {
+            frontend: self.public(),
+            warnings: crate::telemetry::warnings::all(),
+            fingerprints: crate::security::agreement::own(),
+        }
     }
 
     /// The address under which a frontend announces its public listener. Where the listener is bound to `0.0.0.0` or to

@@ -9,7 +9,7 @@
 //!   TLS.
 //!
 //! [`audit`] logs refusals and the actions of operators. `reload.rs` loads changed certificates and tokens without a
-//! restart.
+//! restart, and [`agreement`] notices a machine that has other ones than the rest.
 //!
 //! TLS and tokens are optional, but `args.rs` refuses two unsafe combinations at the start. Tokens need TLS, because
 //! anybody could otherwise bypass them on an internal listener. And a listener that other machines can reach needs TLS,
@@ -21,6 +21,7 @@
 //!
 //! Begin with [`auth::Auth::check`]. `docs/guides/security.md` shows how operators set all this up.
 
+pub mod agreement;
 pub(crate) mod args;
 pub mod audit;
 pub mod auth;

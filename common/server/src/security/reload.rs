@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::telemetry::warnings::{self, Topic};
 
 /// How often the files are read again. SIGHUP reloads them immediately.
-const RELOAD_EVERY: Duration = Duration::from_secs(5);
+pub(super) const RELOAD_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts a task that calls `reload` every few seconds and at each SIGHUP, on a thread where it may block. The task
 /// ends when `files` has been dropped everywhere else.

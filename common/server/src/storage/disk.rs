@@ -104,6 +104,11 @@ impl Space {
     }
 }
 
+/// How many of its own diagnostic files (`LOG`) each RocksDB keeps.
+pub const INFO_LOGS_KEPT: usize = 2;
+/// RocksDB begins a new diagnostic file at this size. By default, it does so only when it is opened.
+pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
+
 /// Whether the disk of `folder` has enough free space for a replica with `stored` bytes of data to keep taking trades.
 /// This call blocks.
 pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {

@@ -231,7 +231,7 @@ metric_table! {
             "Requests rejected by the token check (unauthenticated, forbidden).";
         CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
             "When the certificate expires, in seconds since 1970.";
-        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "What will run out or was not loaded: disk, certificate, token, file, clock, stocks, holds. `bazaar status` has the text.";
+        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "What needs an operator soon: disk, certificate, token, file, clock, stocks, holds, cluster, disagreement, backup. `bazaar status` has the text.";
         SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
             "Log lines about slow and failed requests that were suppressed by the limit per second.";
         DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"

@@ -24,6 +24,9 @@ pub enum Topic {
     Holds,
     /// Two processes disagree about the history of the cluster.
     Cluster,
+    /// Two machines have different tokens, authorities or settings.
+    Disagreement,
+    Backup,
 }
 
 impl Topic {
@@ -35,8 +38,8 @@ impl Topic {
 
 /// Exports a 0 for each topic, because a series that is missing looks like a process that is not scraped.
 pub(super) fn begin() {
-    use Topic::{Certificate, Clock, Cluster, Disk, File, Holds, Stocks, Token};
-    for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds, Cluster] {
+    use Topic::{Backup, Certificate, Clock, Cluster, Disagreement, Disk, File, Holds, Stocks, Token};
+    for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds, Cluster, Disagreement, Backup] {
         topic.gauge().increment(0);
     }
 }
@@ -70,4 +73,9 @@ pub fn set(topic: Topic, subject: &str, text: Option<String>) {
 /// Returns the texts of all current warnings of this process.
 pub fn all() -> Vec<String> {
     CURRENT.lock().values().cloned().collect()
+}
+
+/// Returns the texts of the current warnings of one topic.
+pub fn of(topic: Topic) -> Vec<String> {
+    CURRENT.lock().iter().filter(|((other, _), _)| *other == topic).map(|(_, text)| text.clone()).collect()
 }

@@ -254,21 +254,32 @@ async fn valid_files_are_reloaded_and_open_connections_continue() {
     fs::write(folder.file("catalog.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok(), "the previous certificate is in use");
-    folder.sign("catalog", &["catalog.bazaar.internal", "127.0.0.2"]);
-    served.tls.reload();
-    assert_eq!(look().await, 200, "open connections continue");
-    // New connections get the new certificate, which lacks their address.
-    assert_wrong_name(get_path(&connector, &served, "/look").await);
-    // A matching pair, but of another process.
-    let (certificate, key) = folder.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1"]);
+    // The listener is also reached as `localhost`, but only the new certificate has that name.
+    let url = caller.url(served.address.replace("127.0.0.1", "localhost"), "/look");
+    let by_name = async || connector.caller().http().get(&url).send().await.map(|_| (200, String::new()));
+    // A matching pair, but of another process, is not loaded.
+    let (certificate, key) = folder.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1", "localhost"]);
     fs::copy(certificate, folder.file("catalog.pem")).unwrap();
     fs::copy(key, folder.file("catalog.key")).unwrap();
     served.tls.reload();
-    // The certificate of another process is not loaded, although it has the address.
-    assert_wrong_name(get_path(&connector, &served, "/look").await);
-    folder.sign_catalog();
+    assert_wrong_name(by_name().await);
+    folder.sign("catalog", &["catalog.bazaar.internal", "127.0.0.1", "localhost"]);
     served.tls.reload();
-    assert!(get_path(&connector, &served, "/look").await.is_ok(), "a valid pair is loaded again");
+    assert_eq!(look().await, 200, "open connections continue");
+    assert!(by_name().await.is_ok(), "a valid pair is loaded");
+}
+
+#[tokio::test]
+async fn a_reload_gives_up_no_host() {
+    let folder = Folder::new();
+    folder.sign_catalog();
+    let served = served(&folder).await;
+    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
+    folder.sign("catalog", &["catalog.bazaar.internal", "192.0.2.1"]);
+    served.tls.reload();
+    assert!(get_path(&connector, &served, "/look").await.is_ok());
+    let warnings = bazaar_server::telemetry::warnings::all();
+    assert!(warnings.iter().any(|text| text.contains("it is not valid for 127.0.0.1")), "{warnings:?}");
 }
 
 #[tokio::test]

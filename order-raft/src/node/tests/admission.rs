@@ -50,7 +50,7 @@ async fn a_leader_that_hands_over_gives_no_trade_read_lease_or_backup_until_it_h
         loop {
             let mut attempt = Box::pin(node.hand_over_to(successor.id, "a test"));
             let has_begun = poll_fn(|context| match attempt.as_mut().poll(context) {
-                Poll::Pending if node.handover.successor().is_none() => Poll::Pending,
+                Poll::Pending if node.handover.successor(node.status().term).is_none() => Poll::Pending,
                 polled => Poll::Ready(polled.is_pending()),
             });
             if has_begun.await {

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bazaar_server::process::open_files;
+use bazaar_server::{
+    process::open_files,
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+};
 use bazaar_shop::codec::{self, DecodeError};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
@@ -47,8 +50,6 @@ const OPEN_FILES_MAX: usize = 256;
 /// RocksDB flushes column families when the write-ahead log exceeds this size. Without a limit, the rarely written
 /// `meta` would keep old files alive.
 const WAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// How many of RocksDB's own diagnostic log files are kept.
-const INFO_LOGS_KEPT: usize = 2;
 
 /// The log's RocksDB database, with one column family for entries and one for records such as the vote. Both share one
 /// write-ahead log, so a crash never keeps a later write and loses an earlier one.
@@ -328,6 +329,7 @@ fn database_options() -> Options {
     options.set_max_file_opening_threads(1);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
     options.set_keep_log_file_num(INFO_LOGS_KEPT);
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_log_level(LogLevel::Warn);
     options
 }

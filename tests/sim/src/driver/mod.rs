@@ -167,6 +167,10 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
     if cluster.replicas.len() == 5 && situations.one_in(2) {
         faults.arrange(Fault::Cut, rules::replaces_a_half_connected_leader(cluster)).await?;
     }
+    if situations.one_in(4) {
+        let situation = rules::survives_a_transfer_to_a_slow_disk(cluster, clients, &situations);
+        faults.arrange(Fault::SlowDisk, situation).await?;
+    }
     sleep(PEACE).await;
     // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).
     let mut kinds = context.options.faults.clone();

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use bazaar_oracle::Model;
 use bazaar_protocol::api::{Data, DigestView, ErrorBody};
 use futures::future::{join_all, try_join_all};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{
@@ -24,6 +24,8 @@ const POLL_PAUSE: Duration = Duration::from_secs(1);
 const FAILOVER_MAX: Duration = Duration::from_millis(150);
 /// How long trades may pause although enough machines have no fault.
 const RESUME_MAX: Duration = Duration::from_secs(30);
+/// How long a failed transfer of the leadership may keep trades waiting.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How many terms a failover may use up. Two candidates can split the vote now and then.
 const ELECTIONS_MAX: u64 = 3;
 const HEAL_MAX: Duration = Duration::from_secs(90);
@@ -113,6 +115,40 @@ pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> 
     ensure!(elections <= ELECTIONS_MAX, "{elections} elections were needed to replace {leader}");
     cluster.context.count("elections on slow disks", 1);
     set_syncs(HEALTHY_SYNC).await.map(drop)
+}
+
+/// An operator transfers the leadership to a follower with a very slow disk, which the leader may not know yet. The others
+/// are a quorum, so trades must not wait for that disk.
+pub(super) async fn survives_a_transfer_to_a_slow_disk(
+    cluster: &Cluster<'_>,
+    clients: &Clients<'_>,
+    dice: &Dice,
+) -> Result<()> {
+    let context = cluster.context;
+    let (leader, _) = calms_down(cluster).await?;
+    let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
+    let (slow, time) = (dice.pick(&followers), dice.millis(2_000..5_000));
+    Call::Set(slow.host(), Setting::SyncTime(time)).send().await?;
+    // A replica knows how slow its disk is after a few syncs.
+    sleep(time * dice.pick(&[0, 1, 4])).await;
+    context.tell(format_args!("{slow} needs {time:?} for a sync, and is to take over from {leader}"));
+    let request = cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": slow.host().0 }));
+    let transfer = request.timeout(RESUME_MAX).send();
+    let trades = async {
+        let (began, mut traded_at) = (context.now(), context.now());
+        while context.now() < began + 2 * time + TRANSFER_PAUSE_MAX {
+            if clients.can_trade().await? {
+                traded_at = context.now();
+            }
+            ensure!(context.now() - traded_at < TRANSFER_PAUSE_MAX, "trades wait for a transfer to a slow disk");
+            sleep(POLL_PAUSE / 10).await;
+        }
+        Ok(())
+    };
+    // The transfer itself may succeed or fail.
+    tokio::join!(transfer, trades).1?;
+    context.count("transfers to slow disks", 1);
+    Call::Set(slow.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
 }
 
 /// Of five replicas, one is down, and the leader reaches only one of the three others. Those three are a majority.

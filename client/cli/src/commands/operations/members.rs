@@ -21,6 +21,7 @@ use crate::{
         or_dash, table, table_text, terminal, verdict_cell,
     },
 };
+use stock_bazaar::retry::retrying;
 
 /// How long to retry a change during an election or another change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,6 +29,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The command gives up if a new member cannot make progress for this long, for example because it is down.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a replica that is to be replaced may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Time between two notes about the progress.
 const NOTE_PERIOD: Duration = Duration::from_secs(2);
@@ -258,7 +261,8 @@ impl Cluster {
         if !self.current().await?.iter().any(|member| member.id == id) {
             bail!("replica {id} is not a member; add it with: {}", advice::command(format!("members add {id}")));
         }
-        let health = replica.health().await.map_err(|failure| {
+        // The operator has usually just started it.
+        let health = retrying(START_TIMEOUT, || replica.health()).await.result.map_err(|failure| {
             let why = format!("replica {id} does not answer ({failure}); start it with an empty data directory first");
             CliError::caused_by(&failure, why)
         })?;

@@ -180,6 +180,7 @@ impl<'a> Replicas<'a> {
         for FrontendReport { address, problem, .. } in frontends {
             findings.extend(problem.as_ref().map(|problem| Finding::Frontend { address, problem }));
         }
+        findings.extend(self.voters.iter().find_map(|health| health.disagreement.as_deref()).map(Finding::Reported));
         if trading.is_empty() {
             return Diagnosis { verdict: Verdict::NoFrontend { leader }, findings };
         }

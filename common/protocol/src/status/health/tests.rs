@@ -55,6 +55,14 @@ fn the_sentence_says_how_long_the_leader_has_led() {
 }
 
 #[test]
+fn machines_that_disagree_degrade_the_cluster() {
+    let mut first = follower(1);
+    first.health.as_mut().unwrap().disagreement = Some("other tokens".into());
+    let found = assess(&[first, follower(2), leader()], None, &ready());
+    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; other tokens");
+}
+
+#[test]
 fn without_reports_the_state_is_unknown() {
     assert_eq!(assess(&[], None, &ready()).state, ClusterState::Unknown);
 }

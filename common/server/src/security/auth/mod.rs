@@ -23,12 +23,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use axum::http::{HeaderMap, header};
-use bazaar_protocol::{ApiError, ErrorKind, config::AuthConfig};
+use bazaar_protocol::{ApiError, ErrorKind, config::AuthConfig, internal::Shared};
 use bazaar_shop::{AccountId, KeyScope, filter::AccountFilter};
 
 use self::tokens::{Permission, Token, Tokens};
 use crate::{
-    security::reload::{self, Reloaded},
+    security::{
+        agreement,
+        reload::{self, Reloaded},
+    },
     telemetry::{
         metrics::AUTH_REFUSALS,
         warnings::{self, Topic},
@@ -242,6 +245,7 @@ fn read(file: &str) -> Result<String> {
 fn parse(file: &str, content: &str) -> Arc<Tokens> {
     let (tokens, mistakes) = Tokens::parse_entries(content);
     reload::warn_of_skipped(file, &mistakes);
+    agreement::note(Shared::Tokens, &tokens.canonical());
     Arc::new(tokens)
 }
 

@@ -123,6 +123,15 @@ impl Tokens {
         Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
     }
 
+    /// Bytes that are equal for two files with the same entries, whatever their order and their comments.
+    pub(super) fn canonical(&self) -> Vec<u8> {
+        let fields = self.0.values().map(|token| {
+            let permitted = Permission::ALL.map(|permission| token.permits(permission));
+            (token.hash.as_bytes(), (&token.name, &token.account, permitted, token.expires.map(Date::to_julian_day)))
+        });
+        bazaar_shop::codec::encode(&fields.collect::<BTreeMap<_, _>>())
+    }
+
     /// Parses a tokens file that may have mistakes. Returns the tokens of the valid entries, and an error for each of
     /// the others.
     pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {

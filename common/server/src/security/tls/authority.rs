@@ -17,7 +17,11 @@ use rustls::{
 };
 
 use super::{Identity, expiry, pem, provider};
-use crate::security::reload::{Reloaded, warn_of_skipped};
+use crate::security::{
+    agreement,
+    reload::{Reloaded, warn_of_skipped},
+};
+use bazaar_protocol::internal::Shared;
 
 /// Verifies the certificates of servers and clients against the CA certificates of one file.
 #[derive(Debug)]
@@ -88,6 +92,7 @@ impl Authority {
         let content = pem::read(&file)?;
         let verifiers = Verifiers::read(&file, &content)?;
         verifiers.report_expiry(&file);
+        note_for_comparison(&content);
         Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
     }
 
@@ -108,15 +113,24 @@ impl Authority {
             // If even the current CA certificates reject `own`, the new ones cannot make things worse, so accept them.
             if self.check(own).is_ok() {
                 new.check(own).context(
-                    "they would reject the certificate of this process; replace an authority in steps \
-                     with 'bazaar certs rotate', or restart all processes",
+                    "they would reject the certificate of this process; see \"Replace the authority\" in \
+                     docs/guides/security.md, or restart all processes",
                 )?;
             }
+            note_for_comparison(content);
             Ok(new)
         };
         self.verifiers.reload("CA certificates", file, || pem::read(file), parse);
         self.verifiers.current().report_expiry(file);
     }
+}
+
+/// Records which CA certificates this process trusts, whatever their order in the PEM `content`.
+fn note_for_comparison(content: &[u8]) {
+    let mut certificates: Vec<Vec<u8>> =
+        CertificateDer::pem_slice_iter(content).flatten().map(|one| one.to_vec()).collect();
+    certificates.sort();
+    agreement::note(Shared::Authorities, &certificates.concat());
 }
 
 /// Implements the methods that [`ServerCertVerifier`] and [`ClientCertVerifier`] have in common, by calling the current

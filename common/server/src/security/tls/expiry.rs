@@ -35,7 +35,7 @@ pub(super) fn report(file: &str, not_after: SystemTime) {
         Ok(left) => (left < WARNING_PERIOD).then(|| format!("expires at {}", Timestamp::of(not_after))),
         Err(_) => Some("has expired".into()),
     };
-    let text = |when| format!("the certificate {file} {when}; renew it with 'bazaar certs' or 'bazaar setup'");
+    let text = |when| format!("the certificate {file} {when}; see \"Replace credentials\" in docs/guides/security.md");
     warnings::set(Topic::Certificate, file, when.map(text));
 }
 

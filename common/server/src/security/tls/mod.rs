@@ -21,7 +21,8 @@
 //! # Invariants
 //!
 //! - A process does not start with a certificate that names another process.
-//! - A reload never replaces working files with files that are invalid, or that would lock this process out.
+//! - A reload never replaces working files with files that are invalid, or that would lock this process or
+//!   its clients out.
 //! - Sessions are never resumed, so every new connection is verified against the current CA certificates. A reload
 //!   does not close connections that are already open.
 //!
@@ -38,15 +39,19 @@
 mod authority;
 mod client;
 pub mod expiry;
+pub mod hosts;
 mod identity;
 mod listener;
 mod pem;
 mod reloading_key;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{Context, Result};
-use bazaar_protocol::config::{ClusterConfig, TlsConfig};
+use bazaar_protocol::{
+    Address,
+    config::{ClusterConfig, TlsConfig},
+};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
@@ -64,7 +69,7 @@ pub use self::{
 };
 use crate::{
     dns,
-    security::{other_sites::ClusterNames, reload},
+    security::{agreement, other_sites::ClusterNames, reload},
     telemetry::warnings::{self, Topic},
 };
 
@@ -118,11 +123,18 @@ struct Files {
     own: Arc<ReloadingKey>,
     /// The pair for public listeners. It is the same as `own`, unless the configuration names a public certificate.
     public: Arc<ReloadingKey>,
+    /// The hosts that the configuration has for this process.
+    hosts: Vec<String>,
 }
 
 impl Tls {
     /// Loads the files for this process and reloads them when they change, until the result is dropped.
     pub fn load(config: Option<&TlsConfig>, process: Identity) -> Result<Self> {
+        Self::load_for(config, process, Vec::new())
+    }
+
+    /// Does the work of [`Self::load`]. The other processes connect to this one at `hosts`.
+    fn load_for(config: Option<&TlsConfig>, process: Identity, hosts: Vec<String>) -> Result<Self> {
         let Some(config) = config else { return Ok(Self::default()) };
         let file = |pattern: &str| pattern.replace("{process}", &process.to_string());
         let own = Arc::new(ReloadingKey::load(file(&config.certificate), file(&config.key), Some(process))?);
@@ -130,7 +142,8 @@ impl Tls {
             (Some(certificate), Some(key)) => Arc::new(ReloadingKey::load(file(certificate), file(key), None)?),
             _ => Arc::clone(&own),
         };
-        let files = Arc::new(Files { authority: Arc::new(Authority::load(file(&config.authority))?), own, public });
+        let files =
+            Arc::new(Files { authority: Arc::new(Authority::load(file(&config.authority))?), own, public, hosts });
         files.warn_if_rejected();
         reload::keep_fresh(&files, Files::reload).context("cannot install the handler for SIGHUP")?;
         Ok(Self { files: Some(files), names: ClusterNames::default() })
@@ -139,7 +152,19 @@ impl Tls {
     /// Loads the files of a server, like [`Self::load`]. Also notes the host names in the configuration, so that
     /// listeners without TLS accept requests for those names.
     pub fn of_server(config: &ClusterConfig, process: Identity) -> Result<Self> {
-        Ok(Self { names: ClusterNames::of(config), ..Self::load(config.tls.as_ref(), process)? })
+        agreement::note_settings(config);
+        let addresses = match process {
+            Identity::Replica(id) => {
+                config.replica(id).map_or(vec![], |own| vec![&own.service, &own.peers, &own.admin])
+            }
+            Identity::Catalog => vec![&config.catalog.service],
+            Identity::Frontend | Identity::Operator | Identity::Monitor => vec![],
+        };
+        let is_host = |address: &&Address| !address.ip().is_some_and(|ip| ip.is_unspecified());
+        let hosts: BTreeSet<String> =
+            addresses.into_iter().filter(is_host).map(|address| address.host().to_owned()).collect();
+        let tls = Self::load_for(config.tls.as_ref(), process, hosts.into_iter().collect())?;
+        Ok(Self { names: ClusterNames::of(config), ..tls })
     }
 
     /// Reloads changed files now. If a file is invalid, logs the error and keeps the previous content.
@@ -189,12 +214,14 @@ impl Files {
         self.warn_if_rejected();
     }
 
-    /// Sets a warning if the authority rejects the certificate of this process, and clears the warning otherwise.
+    /// Sets a warning if the authority rejects the certificate of this process, or if it is for other hosts. Clears the
+    /// warning otherwise.
     ///
     /// A process starts even with a rejected certificate. The cause may be a wrong clock, and the operator can also
     /// replace the files while the process runs.
     fn warn_if_rejected(&self) {
-        let rejection = self.authority.check(&self.own.current().cert).err();
+        let chain = &self.own.current().cert;
+        let rejection = self.authority.check(chain).and_then(|()| hosts::require(&chain[0], &self.hosts)).err();
         let text = |error| format!("other processes will reject the certificate of this one: {error:#}");
         warnings::set(Topic::Certificate, "own", rejection.map(text));
     }

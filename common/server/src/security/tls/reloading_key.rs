@@ -11,7 +11,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{Identity, expiry, pem, provider};
+use super::{Identity, expiry, hosts, pem, provider};
 use crate::security::reload::Reloaded;
 
 /// The certificate and private key that a process presents, as a server or as a client. rustls asks for the pair at
@@ -52,13 +52,17 @@ impl ReloadingKey {
     /// Reads both files again. If the files are invalid, logs a warning and keeps the previous pair. That also happens
     /// while an operator has replaced only one of the two files.
     ///
-    /// If the current certificate passes `check`, the new certificate must pass it too.
+    /// If the current certificate passes `check`, the new certificate must pass it too, and must be valid for all
+    /// hosts of the current one. A process cannot know which of its names the clients use, so it gives up none.
     pub(super) fn reload(&self, check: impl Fn(&[CertificateDer<'_>]) -> Result<()>) {
         let Self { files, pair } = self;
         let parse = |content: &_| {
             let new = files.parse(content)?;
-            if check(&pair.current().cert).is_ok() {
+            let current = &pair.current().cert;
+            if check(current).is_ok() {
                 check(&new.cert)?;
+                hosts::require(&new.cert[0], &hosts::names_of(&current[0])?)
+                    .context("it would lock clients out; if you mean that, restart this process")?;
             }
             Ok(new)
         };
@@ -100,7 +104,7 @@ impl KeyFiles {
         let Some(process) = self.process else { return Ok(()) };
         ensure!(
             Identity::of(found) == Some(process),
-            "the certificate {} is not for this process ({}); create one with: bazaar certs init",
+            "the certificate {} is not for this process ({}); see docs/guides/security.md",
             self.certificate,
             process.dns_name()
         );

@@ -59,14 +59,17 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
 /// Tells the user how to stop the old cluster and start the new one, whose data is in `data`.
 pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advise_on_running_cluster(context);
+    if !advice::is_local() {
+        return "nothing runs with this data yet; \"Restore a backup\" in docs/guides/backup.md has a script for that"
+            .into();
+    }
     // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
     let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
     let stop = advice::command("cluster stop");
     let start = advice::command("cluster start").data(data);
     format!(
         "stop the old cluster:   {stop}\n\
-         start the new cluster:  {start}{secure}\n\
-         with systemd or Docker: follow \"Restore a backup\" in the backup guide"
+         start the new cluster:  {start}{secure}"
     )
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    net::IpAddr,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -12,9 +11,10 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
-use x509_parser::{extensions::GeneralName, parse_x509_certificate};
+use x509_parser::parse_x509_certificate;
 
 use super::Subject;
+use bazaar_server::security::tls::hosts::names_of;
 
 /// The common name of every authority that this program creates. Only their keys tell two authorities apart.
 const NAME: &str = "stock bazaar authority";
@@ -121,24 +121,4 @@ pub(crate) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
     let text = std::fs::read(file).with_context(|| format!("cannot read {shown}"))?;
     let certificate = pem::parse(text).with_context(|| format!("no certificate in {shown}"))?;
     names_of(certificate.contents()).with_context(|| format!("invalid certificate {shown}"))
-}
-
-/// The host names and IP addresses for which a certificate in DER format is valid (its subject alternative names).
-fn names_of(certificate: &[u8]) -> Result<BTreeSet<String>> {
-    let (_, parsed) = parse_x509_certificate(certificate)?;
-    let Some(names) = parsed.subject_alternative_name()? else { return Ok(BTreeSet::new()) };
-    Ok(names.value.general_names.iter().filter_map(name_text).collect())
-}
-
-/// Returns a DNS name or an IP address as text, and `None` for other kinds of names.
-fn name_text(name: &GeneralName<'_>) -> Option<String> {
-    match *name {
-        GeneralName::DNSName(name) => Some(name.to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
-            Some(v4.or(v6).ok()?.to_string())
-        }
-        _ => None,
-    }
 }

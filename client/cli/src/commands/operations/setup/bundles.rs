@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bazaar_protocol::{
-    ReplicaId,
+    Address, ReplicaId,
     config::{ClusterConfig, ReplicaConfig, stocks_file::parse_stocks},
 };
 use bazaar_server::{
@@ -33,6 +33,8 @@ use crate::{
 pub(super) const OPERATOR: &str = "operator";
 /// The name of the bundle for Prometheus.
 pub(super) const MONITOR: &str = "monitor";
+/// The script with which the operator installs and restores.
+pub(super) const DEPLOY: &str = "deploy";
 pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
 pub(super) const STOCKS: &str = "stocks.toml";
@@ -113,8 +115,8 @@ impl Materials {
         Ok(())
     }
 
-    /// Writes the bundles of all hosts and of the monitor, and renews the operator's certificate. Existing private keys
-    /// are kept, unless `new_keys` is set. Returns the bundles of the hosts.
+    /// Writes the bundles of all hosts and of the monitor, and the operator's script. It renews the operator's
+    /// certificate. Existing private keys are kept, unless `new_keys` is set. Returns the bundles of the hosts.
     pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
         self.new_keys = new_keys;
         // The operator and the monitor are only clients, so their certificates name no hosts (`&[]`).
@@ -124,16 +126,29 @@ impl Materials {
         files.push(self.copy(&format!("certs/{AUTHORITY}"), &monitor)?);
         files.extend(self.credentials(&monitor, Identity::Monitor, &[])?);
         let mut bundles = Vec::new();
+        let mut hosts = String::new();
         for replica in &self.config.replicas {
             let address = replica.service.host();
             let host = self.operator.public.get(address).map_or(address, String::as_str).to_owned();
             let bundle = Bundle { id: replica.id, host, dir: self.dir.join(format!("host-{}", replica.id)) };
             files::create_private_dir(&bundle.dir.join("certs"))?;
             files.extend(self.host_files(replica, &bundle)?);
+            hosts += &self.hosts_line(replica, &bundle);
             bundles.push(bundle);
         }
+        files.push(NewFile::public(self.dir.join("hosts"), hosts));
+        files.push(NewFile::script(self.dir.join(DEPLOY), include_str!("deploy.sh").to_owned()));
         files::replace(&files)?;
         Ok(bundles)
+    }
+
+    /// One line of the file `hosts`: the id, the host, and the URLs of its processes. That of the replica comes first.
+    fn hosts_line(&self, replica: &ReplicaConfig, Bundle { id, host, .. }: &Bundle) -> String {
+        let catalog = Some(&self.config.catalog.service).filter(|catalog| catalog.host() == replica.service.host());
+        let ports =
+            [replica.service.port(), self.config.frontend.public.port()].into_iter().chain(catalog.map(Address::port));
+        let urls: Vec<String> = ports.map(|port| format!("https://{}", Address::new(host, port))).collect();
+        format!("{id} {host} {}\n", urls.join(" "))
     }
 
     /// Prepares the files of one host: configuration, install script, and a certificate for each of its processes. It
@@ -143,11 +158,13 @@ impl Materials {
         let copy = |name: &str| self.copy(name, dir);
         let has_catalog = self.config.catalog.service.host() == replica.service.host();
         let names = [replica.service.host(), &bundle.host];
+        // A running process gives up no name of its certificate. The install script restarts it if this line changes.
+        let named = format!("# The certificates are for {}.\n", names.join(" and "));
         let mut files = vec![
             copy(CONFIG)?,
             copy(TOKENS)?,
             copy(&format!("certs/{AUTHORITY}"))?,
-            NewFile::public(dir.join("listen.environment"), self.listen_environment(replica, wildcard(names))),
+            NewFile::public(dir.join("listen.environment"), named + &self.listen_environment(replica, wildcard(names))),
             NewFile::script(dir.join("install"), self.install_script(replica, has_catalog)),
         ];
         files.extend(self.credentials(dir, Identity::Replica(replica.id), &names)?);

@@ -74,9 +74,9 @@ for key in /etc/bazaar/certs/replica-*.key; do
 done
 
 if [ -n "$package" ]; then
-  apt-get install --yes --option Dpkg::Options::=--force-confold "$package"
+  apt-get install --yes --allow-downgrades --option Dpkg::Options::=--force-confold "$package"
 fi
-command -v bazaar >/dev/null || fail "the package is not installed; run: sudo $0 PACKAGE.deb"
+command -v bazaar >/dev/null || fail "the package is not installed; name it after 'install'"
 bazaar config check --config cluster.toml $processes >/dev/null
 
 if [ -n "$allow" ]; then
@@ -92,11 +92,12 @@ else
   systemctl disable --now bazaar-firewall
 fi
 
-# Running processes load new certificates and tokens by themselves.
-action=restart
-if [ -z "$package" ] && cmp -s cluster.toml /etc/bazaar/cluster.toml &&
-  cmp -s listen.environment /etc/bazaar/listen.environment; then
-  action=start
+# Running processes load new certificates and tokens by themselves. The need for a restart is kept in a file, because a
+# run that was interrupted has already replaced what shows that need.
+needs_restart=/etc/bazaar/needs-restart
+if [ -n "$package" ] || ! cmp -s cluster.toml /etc/bazaar/cluster.toml ||
+  ! cmp -s listen.environment /etc/bazaar/listen.environment; then
+  touch $needs_restart
 fi
 
 # Replaces a file in one step, because processes may read it at any time.
@@ -110,6 +111,13 @@ for process in $processes; do
   put root 644 "certs/$process.pem"
 done
 put bazaar 600 tokens.toml
+# For the daily backup. The operator's script adds these files on a host that takes one.
+if [ -e certs/operator.key ]; then
+  put bazaar 600 certs/operator.key
+  put root 644 certs/operator.pem
+else
+  rm -f /etc/bazaar/certs/operator.*
+fi
 for file in ${catalog:+stocks.toml} listen.environment cluster.toml; do
   put root 644 "$file"
 done
@@ -120,5 +128,6 @@ if [ -z "$catalog" ]; then
   rm -f /etc/bazaar/certs/catalog.* certs/catalog.*
 fi
 systemctl enable $units
-systemctl "$action" $units
+if [ -e $needs_restart ]; then systemctl restart $units; else systemctl start $units; fi
+rm -f $needs_restart
 echo "installed host $id; read its logs with: journalctl --unit 'bazaar-*'"

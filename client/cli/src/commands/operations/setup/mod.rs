@@ -8,6 +8,8 @@
 //! bundles/host-1/     copies of the configuration, this host's certificates, and an install script
 //! bundles/host-2/     the same for the second host, and so on
 //! bundles/monitor/    a certificate for Prometheus
+//! bundles/deploy      the operator's script, which installs the bundles and restores backups over SSH
+//! bundles/hosts       the list of hosts for that script
 //! ```
 //!
 //! The first run creates the certificate authority and the operator's bundle, which the operator may edit afterwards.
@@ -33,7 +35,7 @@ use clap::Args;
 use serde::Serialize;
 
 use self::{
-    bundles::{Bundle, CONFIG, Materials, OPERATOR, STOCKS, TOKENS},
+    bundles::{Bundle, CONFIG, DEPLOY, Materials, OPERATOR, STOCKS, TOKENS},
     hosts::{Host, parse_network},
 };
 use super::{
@@ -58,10 +60,12 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3 --allow 10.0.0.9
   bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example --allow 203.0.113.0/24
-  bazaar setup       update the bundles from the files in bundles/operator, and renew the certificates
+  bazaar setup --rotate trust
 
 Each host runs a replica and a frontend; the first also runs the catalog. The bundle 'monitor' has a certificate for
-Prometheus, which can only read metrics. Existing keys and tokens stay, except with --rotate.";
+Prometheus, which can only read metrics. Existing keys and tokens stay, except with --rotate.
+
+The script bundles/deploy installs the bundles, hands out later changes, upgrades and restores. See its --help.";
 
 const SECURITY: &str = r#"[tls]
 authority = "certs/authority.pem"
@@ -127,7 +131,13 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     }
     let hosts = Materials::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
     args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(AUTHORITY_KEY)))?;
-    Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
+    Ok(SetupReport {
+        config,
+        deploy: args.dir.join(DEPLOY),
+        authority_key: args.dir.join(AUTHORITY_KEY),
+        hosts,
+        is_new,
+    })
 }
 
 /// Whether the user has repeated the first `bazaar setup`: the operator's existing files are exactly what these
@@ -173,7 +183,7 @@ fn cluster_toml(hosts: &[Host]) -> String {
     let any = bundles::wildcard(all.map(String::as_str));
     let catalog = Address::new(&hosts[0].address, 8087);
     let mut text = format!(
-        "# Change this file in the operator's bundle, run 'bazaar setup', and install the bundles again.\n\n\
+        "# Change this file in the operator's bundle, and run 'deploy install'.\n\n\
          {SECURITY}\n[frontend]\npublic = \"{any}:8080\"\nadmin = \"{any}:8082\"\n\n\
          [catalog]\nservice = \"{catalog}\"\n"
     );
@@ -205,6 +215,8 @@ fn operator_toml(args: &SetupArgs, token: &str) -> String {
 struct SetupReport {
     /// The operator's configuration.
     config: PathBuf,
+    /// The operator's script.
+    deploy: PathBuf,
     authority_key: PathBuf,
     hosts: Vec<Bundle>,
     /// Whether the user has named the hosts of a new cluster, as opposed to updating existing bundles.
@@ -214,26 +226,20 @@ struct SetupReport {
 
 impl Report for SetupReport {
     fn to_text(&self, _colour: bool) -> String {
-        let package = if self.is_new { " bazaar_*.deb" } else { "" };
-        let mut text = "Wrote the bundles. Install them, one host after the other:\n\n".to_owned();
+        let (deploy, config) = (quoted(&self.deploy), quoted(&self.config));
         let count = self.hosts.len();
-        if count.is_multiple_of(2) {
-            text = format!("Note: {count} hosts survive no more failures than {}.\n\n{text}", count - 1);
-        }
-        for Bundle { id, host, dir } in &self.hosts {
-            let target = if host.contains(':') { format!("'[{host}]:'") } else { format!("{host}:") };
-            text += &format!("  scp -r {}{package} {target}\n", quoted(dir));
-            text += &format!("  ssh -t {host} sudo host-{id}/install{package}\n");
-        }
+        let note = match count.is_multiple_of(2) {
+            true => format!("Note: {count} hosts survive no more failures than {}.\n\n", count - 1),
+            false => String::new(),
+        };
         if !self.is_new {
-            return text
-                + "\nAfter each, wait with: bazaar ready https://HOST:16006 --wait-s 120\n\
-                   On a new host, also copy the package, and pass it to 'install'.";
+            return format!("{note}Wrote the bundles. Install them with:\n\n  {deploy} install");
         }
         format!(
-            "{text}\nThen create the cluster:\n\n  bazaar --config {} init\n\n\
-             Keep {} safe: renewals need it, and anybody who has it can create valid certificates.",
-            quoted(&self.config),
+            "{note}Wrote the bundles. Put your own stocks into {} now, because only the first start reads that file. Then \
+             install the hosts, and create the cluster:\n\n  {deploy} install bazaar_*.deb\n  bazaar --config {config} init\n\n\
+             Keep a safe copy of the whole folder. Renewals need {}, and anybody who has it can create valid certificates.",
+            self.config.with_file_name(STOCKS).display(),
             self.authority_key.display()
         )
     }

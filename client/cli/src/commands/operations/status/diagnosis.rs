@@ -189,7 +189,7 @@ mod tests {
             steps(None, &[(Replica(1), Stopped), (Replica(2), Silent), (Replica(3), Empty), (Catalog, Stopped)]),
             format!(
                 "start replica-1, catalog, for example with: {}\n\
-                 check the network to replica-2, or restart it; in a local cluster: {}\n\
+                 check the network to replica-2, or restart it with: {}\n\
                  if replica-3 has lost its data, run: {}",
                 command("cluster start"),
                 command("cluster restart 2"),

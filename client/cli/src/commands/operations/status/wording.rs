@@ -48,11 +48,16 @@ impl fmt::Display for Step {
             ),
             Self::Start(names) => {
                 let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-                write!(f, "start {}, for example with: {}", names.join(", "), advice::command("cluster start"))
+                write!(
+                    f,
+                    "start {}, for example {}",
+                    names.join(", "),
+                    advice::control(advice::command("cluster start"))
+                )
             }
             Self::Restart(name) => {
-                let restart = command_line(Verb::Restart, *name);
-                write!(f, "check the network to {name}, or restart it; in a local cluster: {restart}")
+                let restart = advice::control(command_line(Verb::Restart, *name));
+                write!(f, "check the network to {name}, or restart it {restart}")
             }
             Self::Heal(name) => write!(f, "reconnect {name} with: {}", command_line(Verb::Heal, *name)),
             Self::Replace(id) => {

@@ -1,0 +1,105 @@
+//! Notices machines that disagree about what must be equal everywhere: tokens, authorities and some settings.
+//!
+//! Each machine has its own copy of these files. One that was off during a change comes back with the old ones, and would
+//! for example accept a revoked token. So each process [`note`]s a hash of what it has loaded. Frontends and the catalog
+//! send their hashes with every health check, and each replica compares them with its own, in a [`Comparison`]. Two
+//! replicas need no comparison of their own: if they differ, every frontend differs from one of them.
+
+use std::time::{Duration, Instant};
+
+use bazaar_protocol::{
+    config::{ClusterConfig, LeaseConfig, RaftTuning},
+    internal::{Fingerprints, Shared},
+};
+use parking_lot::Mutex;
+
+use crate::telemetry::warnings::{self, Topic};
+
+/// Processes load a changed file at different times, so a difference counts only after two of their reloads.
+const PATIENCE: Duration = super::reload::RELOAD_EVERY.saturating_mul(2);
+
+static OWN: Mutex<Fingerprints> = Mutex::new(Fingerprints::new());
+
+/// Records the `content` that this process now uses.
+pub(crate) fn note(subject: Shared, content: &[u8]) {
+    let hash = *blake3::hash(content).as_bytes().first_chunk().expect("a hash has 32 bytes");
+    OWN.lock().insert(subject, u64::from_be_bytes(hash));
+}
+
+/// Records the settings on which leases, elections and access depend. Addresses are left out, because a new replica is in
+/// the configuration of some processes before the others restart.
+pub(crate) fn note_settings(config: &ClusterConfig) {
+    let LeaseConfig { ttl_ms, renew_ms, margin_percent } = config.leases;
+    let RaftTuning { heartbeat_ms, election_min_ms, election_max_ms, leader_silence_ms, .. } = config.raft;
+    let access = config.auth.as_ref().map(|auth| auth.anonymous_reads);
+    let elections = (heartbeat_ms, election_min_ms, election_max_ms, leader_silence_ms);
+    note(Shared::Settings, &bazaar_shop::codec::encode(&(ttl_ms, renew_ms, margin_percent, elections, access)));
+}
+
+/// The hashes of what this process uses.
+pub(crate) fn own() -> Fingerprints {
+    OWN.lock().clone()
+}
+
+/// Compares one other process with this one, for as long as their link is open. Dropping it ends its warning.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The name of the other process, and since when it differs.
+    differs: Option<(String, Instant)>,
+}
+
+impl Comparison {
+    /// Takes the newest hashes of the process `other`, and warns if they have differed from those of `own_name` for some
+    /// time.
+    pub fn update(&mut self, own_name: &str, other: &str, theirs: &Fingerprints, now: Instant) {
+        let own = own();
+        let differing = theirs.iter().filter(|(subject, hash)| own.get(subject).is_some_and(|own| own != *hash));
+        let subjects: Vec<&str> = differing.map(|(subject, _)| subject.as_str()).collect();
+        if subjects.is_empty() {
+            return self.end();
+        }
+        let (name, since) = self.differs.get_or_insert_with(|| (other.to_owned(), now));
+        if now.saturating_duration_since(*since) >= PATIENCE {
+            let subjects = subjects.join(" and ");
+            let text = format!("{other} and {own_name} have different {subjects}; give all machines the same files");
+            warnings::set(Topic::Disagreement, name, Some(text));
+        }
+    }
+
+    fn end(&mut self) {
+        if let Some((name, _)) = self.differs.take() {
+            warnings::set(Topic::Disagreement, &name, None);
+        }
+    }
+}
+
+impl Drop for Comparison {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_difference_is_a_warning() {
+        note(Shared::Tokens, b"new");
+        let (same, start) = (own(), Instant::now());
+        let old = Fingerprints::from([(Shared::Tokens, 1)]);
+        let mut comparison = Comparison::default();
+        let mut warned = |theirs, after| {
+            comparison.update("replica 1", "frontend a:1", theirs, start + after);
+            warnings::of(Topic::Disagreement)
+        };
+        let text = "frontend a:1 and replica 1 have different tokens; give all machines the same files";
+        assert!(warned(&old, Duration::ZERO).is_empty());
+        assert_eq!(warned(&old, PATIENCE), [text]);
+        assert!(warned(&same, PATIENCE).is_empty());
+        assert!(warned(&old, 2 * PATIENCE).is_empty(), "the time begins again");
+        assert_eq!(warned(&old, 3 * PATIENCE), [text]);
+        drop(comparison);
+        assert!(warnings::of(Topic::Disagreement).is_empty());
+    }
+}
