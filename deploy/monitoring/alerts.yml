@@ -139,7 +139,7 @@ groups:
         # The last line ends the alert with the errors, so that those of one failover page nobody.
         expr: >
           sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
-          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[5m])) >= 10
+          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[1h])) >= 10
           and sum(increase(bazaar_frontend_answers_total{class="5xx"}[2m])) > 0
         for: 3m
         labels: { severity: page }
@@ -203,9 +203,9 @@ groups:
           description: New connections will then fail. Renew the certificates. `bazaar status` names the file.
           runbook_url: docs/guides/operations.md#what-runs-out
       - alert: DiskFilling
-        # On a nearly empty disk, a large import or a repair would look like a trend.
-        expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 and bazaar_data_free_bytes / bazaar_data_size_bytes < 0.6
-        for: 15m
+        # A single step, such as a repair, leaves the short window before the alert fires.
+        expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 and predict_linear(bazaar_data_free_bytes[30m], 24 * 3600) < 0
+        for: 45m
         labels: { severity: page }
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day

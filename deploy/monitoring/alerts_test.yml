@@ -107,12 +107,12 @@ tests:
         eval_time: 15m
         exp_samples: [{ labels: '{}', value: 1 }]
 
-  - name: one disk will be full within a day, another has space
+  - name: one disk will be full within a day, another has lost some space once
     interval: 5m
     input_series:
       - { series: 'bazaar_data_free_bytes{instance="r1"}', values: '900-4x150' }
       - { series: 'bazaar_data_size_bytes{instance="r1"}', values: '1000x150' }
-      - { series: 'bazaar_data_free_bytes{instance="r2"}', values: '900x150' }
+      - { series: 'bazaar_data_free_bytes{instance="r2"}', values: '900x70 500x80' }
       - { series: 'bazaar_data_size_bytes{instance="r2"}', values: '1000x150' }
     promql_expr_test:
       - expr: 'count by (instance) (ALERTS{alertname="DiskFilling",alertstate="firing"})'

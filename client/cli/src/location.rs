@@ -53,7 +53,7 @@ pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
 
 /// Whether the configuration is in the folder that the package, Compose and Kubernetes use.
 pub(crate) fn is_installed(config: &Path) -> bool {
-    config.parent() == Path::new(CONFIG_INSTALLED).parent()
+    std::path::absolute(config).is_ok_and(|config| config.parent() == Path::new(CONFIG_INSTALLED).parent())
 }
 
 /// The configuration with which the cluster in `data` was last started.

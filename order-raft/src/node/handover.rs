@@ -2,6 +2,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeSet,
     time::{Duration, Instant},
 };
 
@@ -73,14 +74,21 @@ impl Node {
         // whole log. Prefer one that is fit to lead, because a damaged one would hand the leadership straight back.
         // Then prefer the smallest lag, and then the highest id.
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
-        let best = followers
+        let ranked: BTreeSet<_> = followers
             .filter(|id| self.answered_recently(&report, *id))
             .filter_map(|id| Some((self.is_fit_to_lead(&report, id), Reverse(lag_entries(&report, id)?), id)))
-            .max();
-        let Some((_, _, to)) = best else {
-            return Err(ApiError::new(ErrorKind::TransferFailed, "no other voter answers"));
-        };
-        self.hand_over_to(to, why).await
+            .collect();
+        // The best one may have a fault that nobody knows yet, such as a disk that has just become slow. Without a second
+        // try, it could win the election after this replica has gone.
+        let mut first_error = None;
+        for (_, _, to) in ranked.into_iter().rev().take(2) {
+            let Err(error) = self.hand_over_to(to, why).await else { return Ok(()) };
+            first_error.get_or_insert(error);
+            if !self.raft_metrics().state.is_leader() {
+                break;
+            }
+        }
+        Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter answers")))
     }
 
     /// Whether a follower could take over: it answers, stores entries in time, has room on its disk, and can read all its

@@ -133,6 +133,10 @@ impl LocalArgs {
                 Some(other) => {
                     format!("no cluster in {data}; for the one that runs, add --data {}", advice::path_word(&other))
                 }
+                None if !advice::is_local() => format!(
+                    "no cluster in {data}; this command is for a local cluster, so control an installed one {}",
+                    advice::BY_THE_GUIDE
+                ),
                 None => format!(
                     "no cluster in {data}; check --data, or start a cluster with: {}",
                     advice::command("cluster start")

@@ -27,6 +27,8 @@ use bazaar_shop::Listing;
 use crate::location::resolved;
 
 const NAME: &str = "bazaar";
+/// How to start and stop processes that `bazaar cluster` does not control.
+pub(crate) const BY_THE_GUIDE: &str = "as \"Start and stop\" in docs/guides/operations.md shows";
 
 /// The word that starts this program in a shell: its name if the `PATH` leads to it, and its path otherwise.
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
@@ -58,11 +60,7 @@ pub(crate) fn is_local() -> bool {
 
 /// Says how to start or stop processes: with this `bazaar cluster` command if it would work, and else by the guide.
 pub(crate) fn control(local: impl fmt::Display) -> String {
-    if is_local() {
-        format!("with: {local}")
-    } else {
-        "as \"Start and stop\" in docs/guides/operations.md shows".into()
-    }
+    if is_local() { format!("with: {local}") } else { BY_THE_GUIDE.into() }
 }
 
 /// Adds `--config` with this file to all commands that are built from now on. Only the first call has an effect.

@@ -132,6 +132,11 @@ pub fn drive(options: &str) -> Result<()> {
 async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
     let context = cluster.context;
     rules::starts(cluster, clients).await?;
+    // This needs a quiet moment, so it comes before the clients begin.
+    let dice = context.dice("transfer");
+    if dice.one_in(4) {
+        faults.arrange(Fault::SlowDisk, rules::survives_a_transfer_to_a_slow_disk(cluster, clients, &dice)).await?;
+    }
     let started = context.now();
     let phases = async {
         let healed = disturb(cluster, clients, faults).await?.then(|| context.now());
@@ -166,10 +171,6 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
     }
     if cluster.replicas.len() == 5 && situations.one_in(2) {
         faults.arrange(Fault::Cut, rules::replaces_a_half_connected_leader(cluster)).await?;
-    }
-    if situations.one_in(4) {
-        let situation = rules::survives_a_transfer_to_a_slow_disk(cluster, clients, &situations);
-        faults.arrange(Fault::SlowDisk, situation).await?;
     }
     sleep(PEACE).await;
     // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).

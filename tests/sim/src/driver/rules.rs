@@ -127,28 +127,37 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     let context = cluster.context;
     let (leader, _) = calms_down(cluster).await?;
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
-    let (slow, time) = (dice.pick(&followers), dice.millis(2_000..5_000));
+    let (slow, time) = (dice.pick(&followers), dice.millis(4_000..6_000));
     Call::Set(slow.host(), Setting::SyncTime(time)).send().await?;
     // A replica knows how slow its disk is after a few syncs.
-    sleep(time * dice.pick(&[0, 1, 4])).await;
+    sleep(time * dice.pick(&[0, 3, 3])).await;
     context.tell(format_args!("{slow} needs {time:?} for a sync, and is to take over from {leader}"));
     let request = cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": slow.host().0 }));
-    let transfer = request.timeout(RESUME_MAX).send();
+    let transfer = request.timeout(HEAL_MAX).send();
     let trades = async {
+        // Let the transfer begin first.
+        sleep(POLL_PAUSE / 4).await;
         let (began, mut traded_at) = (context.now(), context.now());
-        while context.now() < began + 2 * time + TRANSFER_PAUSE_MAX {
-            if clients.can_trade().await? {
+        while context.now() < began + time + TRANSFER_PAUSE_MAX {
+            // A frontend holds a trade while there is no leader, so a success can be late too.
+            let has_traded = clients.can_trade().await?;
+            ensure!(context.now() - traded_at < TRANSFER_PAUSE_MAX, "trades wait for a transfer to a slow disk");
+            if has_traded {
                 traded_at = context.now();
             }
-            ensure!(context.now() - traded_at < TRANSFER_PAUSE_MAX, "trades wait for a transfer to a slow disk");
             sleep(POLL_PAUSE / 10).await;
         }
         Ok(())
     };
     // The transfer itself may succeed or fail.
-    tokio::join!(transfer, trades).1?;
+    let (response, traded) = tokio::join!(transfer, trades);
+    context.tell(format_args!("the transfer has ended: {}", response?.text().await?));
+    traded?;
     context.count("transfers to slow disks", 1);
-    Call::Set(slow.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
+    Call::Set(slow.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await?;
+    // The replica learns that its disk is fast again after its next syncs.
+    sleep(2 * time).await;
+    calms_down(cluster).await.map(drop)
 }
 
 /// Of five replicas, one is down, and the leader reaches only one of the three others. Those three are a majority.

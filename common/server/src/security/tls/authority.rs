@@ -1,6 +1,6 @@
 //! The CA certificates that all processes trust, reloaded when their file changes.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{collections::BTreeSet, sync::Arc, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use rustls::{
@@ -127,10 +127,9 @@ impl Authority {
 
 /// Records which CA certificates this process trusts, whatever their order in the PEM `content`.
 fn note_for_comparison(content: &[u8]) {
-    let mut certificates: Vec<Vec<u8>> =
+    let certificates: BTreeSet<Vec<u8>> =
         CertificateDer::pem_slice_iter(content).flatten().map(|one| one.to_vec()).collect();
-    certificates.sort();
-    agreement::note(Shared::Authorities, &certificates.concat());
+    agreement::note(Shared::Authorities, &Vec::from_iter(certificates).concat());
 }
 
 /// Implements the methods that [`ServerCertVerifier`] and [`ClientCertVerifier`] have in common, by calling the current

@@ -81,7 +81,9 @@ impl Step {
             Self::Trust => {
                 "When every process and every client has the new authority.pem, continue with the step 'sign'."
             }
-            Self::Sign => "When every process has its new certificate, continue with the step 'retire'.",
+            Self::Sign => {
+                "When every process has its new certificate, and the status warns of none, continue with the step 'retire'."
+            }
             Self::Retire => "Open connections stay. If a key was stolen, restart all processes, one after the other.",
         }
     }

@@ -101,8 +101,8 @@ install() {
     [[ " ${ids[*]} " = *" $id "* ]] || fail "expected one package, and hosts among ${ids[*]}; got '$id'"
   done
   [ $# -gt 0 ] || set -- "${ids[@]}"
-  after_failure="Run the command again. To go on without this host, add the numbers of the others to it. Each host keeps its
-old tokens until it is done."
+  after_failure="Run the command again. To go on without this host, name the others, as in '$0 install ${ids[-1]}'.
+Each host keeps its old tokens until it is done."
   was_trading=''
   for id in "${ids[@]}"; do
     if operator ready "${replicas[id]}" --wait-s 2 >/dev/null 2>&1; then was_trading=yes; break; fi
@@ -145,7 +145,8 @@ restore() {
     on_each 'copy the data' copy_data "${ids[@]}"
     # No replica may run until all have the new data, or two clusters could give out the same order numbers.
     rm -f "$placed"
-    after_failure='Replicas are stopped, and must stay so. Run the command again.'
+    after_failure="Replicas are stopped. Do not start them or reboot their hosts, even if the status suggests it. Run the
+command again."
     on_each 'stop the replica' stop_replica "${ids[@]}"
     on_each 'replace the data' put_data "${ids[@]}"
     echo "$source" >"$placed"
