@@ -1,7 +1,7 @@
 //! Notices machines that disagree about what must be equal everywhere: tokens, authorities and some settings.
 //!
 //! Each machine has its own copy of these files. One that was off during a change comes back with the old ones, and would
-//! for example accept a revoked token. So each process [`note`]s a hash of what it has loaded. Frontends and the catalog
+//! for example accept a revoked token. So each process notes a hash of what it has loaded. Frontends and the catalog
 //! send their hashes with every health check, and each replica compares them with its own, in a [`Comparison`]. Two
 //! replicas need no comparison of their own: if they differ, every frontend differs from one of them.
 
