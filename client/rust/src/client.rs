@@ -248,7 +248,8 @@ impl Bazaar {
         request_id: &str,
         attempt: impl Fn(RequestBuilder) -> F,
     ) -> Result<T, Box<FailedRequest>> {
-        let (attempt, method) = (&attempt, &method);
+        let attempt = &attempt;
+        let method = &method;
         let last_url = &std::sync::Mutex::new("");
         let once = || async move {
             let _permit = if self.is_for_feed { None } else { Some(self.frontends.permits.acquire().await) };

@@ -65,7 +65,8 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
         }
         let query =
             [parameter("limit", Some(size.clamp(1, PAGE_ORDERS_MAX))), parameter(self.cursor_name, self.cursor)];
-        let (parse, cursor) = (self.parse, self.cursor);
+        let parse = self.parse;
+        let cursor = self.cursor;
         let path = with_query(&self.path, query);
         let read = self.bazaar.read(&path, move |response| {
             let (items, next) = parse(&response)?;

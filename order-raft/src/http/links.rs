@@ -98,7 +98,8 @@ impl LinkedClient {
         status.mark_changed();
         // A frontend's public address. It stays `None` until a health check names one.
         let mut public = None;
-        let (own_name, mut comparison) = (format!("replica {}", self.node.id()), Comparison::default());
+        let own_name = format!("replica {}", self.node.id());
+        let mut comparison = Comparison::default();
         let last_state = loop {
             let received = tokio::select! {
                 biased;

@@ -34,7 +34,8 @@ fn warning(folder: &Path, now: SystemTime) -> Option<String> {
     // If no backup has ever succeeded, the time counts from the first attempt, which has made the folder.
     let age = now.duration_since(newest.or_else(|| folder.metadata().ok()?.created().ok())?).ok()?;
     (age > AGE_MAX).then(|| {
-        let (folder, hours) = (folder.display(), age.as_secs() / 3_600);
+        let folder = folder.display();
+        let hours = age.as_secs() / 3_600;
         format!("{folder} has got no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
     })
 }

@@ -86,7 +86,8 @@ mod tests {
     #[test]
     fn only_a_lasting_difference_is_a_warning() {
         note(Shared::Tokens, b"new");
-        let (same, start) = (own(), Instant::now());
+        let same = own();
+        let start = Instant::now();
         let old = Fingerprints::from([(Shared::Tokens, 1)]);
         let mut comparison = Comparison::default();
         let mut warned = |theirs, after| {

@@ -12,7 +12,8 @@ use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 /// Fails unless a client that connects to any of these `hosts` would accept the names in `certificate`.
 pub(super) fn require<'a>(certificate: &CertificateDer<'_>, hosts: impl IntoIterator<Item = &'a String>) -> Result<()> {
-    let (names, parsed) = (names_of(certificate)?, ParsedCertificate::try_from(certificate)?);
+    let names = names_of(certificate)?;
+    let parsed = ParsedCertificate::try_from(certificate)?;
     // A wildcard is no host, so only the same wildcard covers it.
     let is_covered = |host: &str| {
         names.contains(host) || ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok())

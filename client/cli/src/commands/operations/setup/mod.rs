@@ -226,7 +226,8 @@ struct SetupReport {
 
 impl Report for SetupReport {
     fn to_text(&self, _colour: bool) -> String {
-        let (deploy, config) = (quoted(&self.deploy), quoted(&self.config));
+        let deploy = quoted(&self.deploy);
+        let config = quoted(&self.config);
         let count = self.hosts.len();
         let note = match count.is_multiple_of(2) {
             true => format!("Note: {count} hosts survive no more failures than {}.\n\n", count - 1),

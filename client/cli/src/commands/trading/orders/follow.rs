@@ -28,7 +28,8 @@ struct Followed<'a, T> {
 /// Prints orders or events as they happen, until standard output is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
-    let (start, account) = (args.after.clone().map_or(Start::Now, Start::After), args.account.as_ref());
+    let start = args.after.clone().map_or(Start::Now, Start::After);
+    let account = args.account.as_ref();
     let matches = |name| args.stock.is_none_or(|stock| stock == name);
     if args.events {
         let is_wanted =
