@@ -28,7 +28,7 @@ RUN groupadd --gid 10001 bazaar \
 RUN --mount=from=packages,target=/packages \
     apt-get update \
     && apt-get install --yes --no-install-recommends \
-        --option 'Dpkg::Options::=--path-include=/usr/share/doc/bazaar/*' /packages/*.deb curl \
+        --option 'Dpkg::Options::=--path-include=/usr/share/doc/stock-bazaar/*' /packages/*.deb curl \
     && rm -rf /var/lib/apt/lists/*
 # For compose.yaml. A new volume gets the owner of the folder on which it is mounted.
 RUN install --directory --owner=bazaar --group=bazaar /data/order-1 /data/order-2 /data/order-3 /data/catalog

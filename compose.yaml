@@ -1,4 +1,4 @@
-# The whole cluster on your own machine, without TLS and tokens: docker compose up --build --detach
+# The whole cluster on your own machine, without TLS and tokens: docker compose up --detach
 # Settings are in deploy/compose/cluster.toml; see docs/guides/deploy.md.
 #
 # No container mounts a file of the checkout. The containers have another user than you, so they might not be able to read
@@ -6,8 +6,10 @@
 name: stock-bazaar
 
 x-process: &process
-  # The service 'catalog' builds it. Several builds of one name can collide.
-  image: stock-bazaar
+  # If the image cannot be pulled, the service 'catalog' builds it. Several builds of one name can collide.
+  # A release pushes the image to the registry that this name begins with; see "Release" in CONTRIBUTING.md.
+  image: stock-bazaar:0.1.0
+  # No registry has it yet.
   pull_policy: never
   restart: unless-stopped
   # Enough to finish open requests and hand over the leadership.

@@ -138,13 +138,22 @@ forget_settings() {
 }
 
 programs=(bazaar bazaar-catalog bazaar-frontend bazaar-order-raft)
+# The Rust client and the crates that it needs, each after its dependencies.
+published_crates=(bazaar-shop bazaar-protocol stock-bazaar)
 
 # Runs a cargo command. Choose targets with arguments such as --bin.
 cargo_release() {
   # 'set -e' has no effect here if the caller handles errors.
-  scripts/build/rocksdb || return
+  local settings=() rocksdb
+  if [ "${profile[*]}" = --release ]; then
+    scripts/build/rocksdb || return
+  else
+    # These variables override .cargo/rocksdb.toml, which names a library that is only partly optimized.
+    rocksdb=$(scripts/build/rocksdb --optimized) || return
+    if [ -n "$rocksdb" ]; then settings=(ROCKSDB_LIB_DIR="$rocksdb" ROCKSDB_STATIC=1); else settings=(ROCKSDB_COMPILE=1); fi
+  fi
   # shellcheck disable=SC2086 # 'nextest run' is two words
-  cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
+  env ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
 
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.

@@ -3,6 +3,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # For release.yml.
+  workflow_call:
 permissions:
   contents: read
 concurrency:
@@ -41,3 +43,25 @@ jobs:
       - run: /bin/bash scripts/cluster start
       - run: /bin/bash scripts/cluster stop
       - run: /bin/bash scripts/test
+  # Every change builds and tries all that a release would publish.
+  clients:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - run: sudo apt-get update && sudo apt-get install --yes libclang-dev
+      - run: scripts/build/release clients "$RUNNER_TEMP/release"
+      - uses: actions/upload-artifact@v4
+        with: { name: release-clients, path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }
+  programs:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/build/release programs "$RUNNER_TEMP/release"
+      - uses: actions/upload-artifact@v4
+        with: { name: "release-${{ matrix.runner }}", path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }

@@ -26,7 +26,7 @@ mount -n --bind "$PROGRAMS" programs
 ln -s "$PWD"/programs/bazaar{,-catalog,-frontend,-order-raft} links
 export PATH=$PWD/tools:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 for n in 1 2 3 4 9; do ssh 10.0.0.$n ip address add 10.0.0.$n/24 dev eth0; done
-ssh 10.0.0.9 "touch bazaar_1_all.deb; $1"
+ssh 10.0.0.9 "touch stock-bazaar_1_all.deb; $1"
 "#;
 
 const HELPERS: &str = r#"
@@ -160,6 +160,10 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         unset BAZAAR_CONFIG
         echo backup=numbered >$MACHINES/3/fails
         says 'done with it: 1 2; not done: 3' {restore}
+        # Two hosts have the new data. If they rebooted, they could take trades that the repetition would lose.
+        cat $MACHINES/*/*.pid >pids
+        for n in 1 2 3; do ssh 10.0.0.$n systemctl start bazaar-order-raft@$n; done
+        cat $MACHINES/*/*.pid | cmp pids
         echo start >$MACHINES/3/fails
         says 'only starts the replicas' {restore}
         {shell}

@@ -37,7 +37,9 @@ is_running() { ! flock --nonblock "$MACHINE/$unit.pid" true; }
 start() {
   if [ "$(setting Type)" = oneshot ]; then $(setting ExecStart); return; fi
   ! is_running || return 0
-  local user variables
+  local user variables forbidden
+  forbidden=$(setting ConditionPathExists)
+  [ ! -e "${forbidden#!}" ] || return 0
   user=$(setting User)
   variables=$(setting Environment; grep -hsv '^#' $(setting EnvironmentFile) || true)
   for folder in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$folder"; done

@@ -7,6 +7,7 @@ mod machines;
 mod nginx;
 mod procedures;
 mod prometheus;
+mod release;
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 

@@ -119,7 +119,7 @@ async fn a_user_of_compose_can_start_trade_kill_the_leader_and_inspect_raft() ->
     // Unlike Docker's, these containers accept no command while they start.
     project.up().await?;
     project.wait_all_healthy().await?;
-    for words in ["compose up --build", "compose kill order-3", "/admin/raft"] {
+    for words in ["compose up --detach", "compose kill order-3", "/admin/raft"] {
         project.follow_guide("deploy.md", words).await?;
     }
     Ok(())

@@ -121,8 +121,9 @@ copy_data() {
   as_root "sh -ec 'rm -rf $new; mv $stage/replica-$id $new; chown -R bazaar: $new; sync -f $new; rmdir $stage'"
 }
 
-stop_replica() { as_root systemctl stop "bazaar-order-raft@$id"; }
-start_replica() { as_root systemctl start "bazaar-order-raft@$id"; }
+# While the file 'restoring' exists, systemd does not start a replica, not even after a reboot.
+stop_replica() { as_root "sh -ec 'touch $data/restoring; sync -f $data; systemctl stop bazaar-order-raft@$id'"; }
+start_replica() { as_root "sh -ec 'rm -f $data/restoring; sync -f $data; systemctl start bazaar-order-raft@$id'"; }
 put_data() { as_root "sh -ec 'mv -T --backup=numbered $data/replica-$id.incoming $data/replica-$id; sync -f $data'"; }
 
 restore() {
@@ -145,11 +146,11 @@ restore() {
     on_each 'copy the data' copy_data "${ids[@]}"
     # No replica may run until all have the new data, or two clusters could give out the same order numbers.
     rm -f "$placed"
-    after_failure="Replicas are stopped. Do not start them or reboot their hosts, even if the status suggests it. Run the
-command again."
+    after_failure="Replicas are stopped, and cannot start until the restore is finished. Run the command again."
     on_each 'stop the replica' stop_replica "${ids[@]}"
     on_each 'replace the data' put_data "${ids[@]}"
     echo "$source" >"$placed"
+    sync -f "$placed"
   fi
   after_failure='Run the command again. It then only starts the replicas.'
   on_each 'start the replica' start_replica "${ids[@]}"

@@ -238,7 +238,7 @@ impl Report for SetupReport {
         }
         format!(
             "{note}Wrote the bundles. Put your own stocks into {} now, because only the first start reads that file. Then \
-             install the hosts, and create the cluster:\n\n  {deploy} install bazaar_*.deb\n  bazaar --config {config} init\n\n\
+             install the hosts, and create the cluster:\n\n  {deploy} install stock-bazaar_*.deb\n  bazaar --config {config} init\n\n\
              Keep a safe copy of the whole folder. Renewals need {}, and anybody who has it can create valid certificates.",
             self.config.with_file_name(STOCKS).display(),
             self.authority_key.display()
