@@ -6,7 +6,7 @@ use bazaar_server::{
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
 };
-use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, Options};
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, Options};
 
 use super::families::{META, ORDERS, OUTCOMES, ROWS, STOCKS};
 use crate::raft::fault::Fault;
@@ -28,6 +28,10 @@ const FILTER_PARTITION_BYTES: usize = 16 << 10;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its bloom filter may use.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
+/// Each write has its keys in order. With this option, the search for a key's place in the memtable begins at the key
+/// before it, and not at the top of the skip list. RocksDB remembers one such place for each prefix, and all keys share
+/// the prefix of length 0. The crate `rocksdb` has no method for the option.
+const INSERT_NEAR_PREVIOUS_KEY: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
 
 /// Opens the state database at `path` for writing, or creates it.
 pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
@@ -60,7 +64,7 @@ fn options() -> Options {
 
 /// The column families with their options. Those in which apply looks up keys that rarely exist get bloom filters.
 fn families() -> Vec<ColumnFamilyDescriptor> {
-    let mut plain = Options::default();
+    let mut plain = Options::default().get_options_from_string(INSERT_NEAR_PREVIOUS_KEY).expect("RocksDB knows it");
     plain.set_write_buffer_size(WRITE_BUFFER_BYTES);
     plain.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
     plain.set_level_zero_file_num_compaction_trigger(NEW_FILES_MAX);
@@ -80,9 +84,12 @@ fn families() -> Vec<ColumnFamilyDescriptor> {
     hashed.set_block_based_table_factory(&table);
     hashed.set_memtable_whole_key_filtering(true);
     hashed.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+    // An outcome consists mostly of hashes, which cannot be compressed.
+    let mut incompressible = hashed.clone();
+    incompressible.set_compression_type(DBCompressionType::None);
     vec![
         ColumnFamilyDescriptor::new(ORDERS, plain.clone()),
-        ColumnFamilyDescriptor::new(OUTCOMES, hashed.clone()),
+        ColumnFamilyDescriptor::new(OUTCOMES, incompressible),
         ColumnFamilyDescriptor::new(ROWS, hashed),
         ColumnFamilyDescriptor::new(STOCKS, plain.clone()),
         ColumnFamilyDescriptor::new(META, plain),
