@@ -145,7 +145,7 @@ published_crates=(bazaar-shop bazaar-protocol stock-bazaar)
 cargo_release() {
   # 'set -e' has no effect here if the caller handles errors.
   local settings=() rocksdb
-  if [ "${profile[*]}" = --release ]; then
+  if [ "${profile[0]}" = --release ]; then
     scripts/build/rocksdb || return
   else
     # These variables override .cargo/rocksdb.toml, which names a library that is only partly optimized.
@@ -171,7 +171,9 @@ run_tests() {
 build() {
   local quiet=(--quiet)
   if [ ! -x "$bin/bazaar" ]; then
-    echo "downloading and building; the first time, this takes 5 to 17 minutes on two cores with Linux" >&2
+    local duration='5 to 17 minutes'
+    [ "${profile[0]}" = --release ] || duration='about half an hour'
+    echo "downloading and building; the first time, this takes $duration on two cores with Linux" >&2
     # Show the progress.
     [ ! -t 2 ] || quiet=()
   fi

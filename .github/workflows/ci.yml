@@ -56,6 +56,7 @@ jobs:
         with: { name: release-clients, path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }
   programs:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}

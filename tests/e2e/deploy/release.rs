@@ -105,6 +105,8 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         sed -i /pull_policy/d compose.yaml
         refuses 'set REGISTRY_USER' publish files
         mv compose.yaml.right compose.yaml
+        sed -i 's/^repository = .*/repository = ""/' Cargo.toml
+        CARGO_REGISTRY_TOKEN=token refuses "need the repository's address" publish files
         [ ! -e released ]
 
         scripts/build/release publish files

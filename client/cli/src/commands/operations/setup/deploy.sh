@@ -146,8 +146,9 @@ restore() {
     on_each 'copy the data' copy_data "${ids[@]}"
     # No replica may run until all have the new data, or two clusters could give out the same order numbers.
     rm -f "$placed"
-    after_failure="Replicas are stopped, and cannot start until the restore is finished. Run the command again."
+    after_failure="The replicas of the hosts that are done cannot start until the restore is finished. Run the command again."
     on_each 'stop the replica' stop_replica "${ids[@]}"
+    after_failure='All replicas are stopped, and cannot start until the restore is finished. Run the command again.'
     on_each 'replace the data' put_data "${ids[@]}"
     echo "$source" >"$placed"
     sync -f "$placed"

@@ -130,4 +130,6 @@ fi
 systemctl enable $units
 if [ -e $needs_restart ]; then systemctl restart $units; else systemctl start $units; fi
 rm -f $needs_restart
+# This is no error, because a restore can need an installation first.
+[ ! -e /var/lib/bazaar/restoring ] || echo "warning: replica $id stays stopped, because a restore is not finished; repeat it" >&2
 echo "installed host $id; read its logs with: journalctl --unit 'bazaar-*'"
