@@ -9,8 +9,7 @@ x-process: &process
   # If the image cannot be pulled, the service 'catalog' builds it. Several builds of one name can collide.
   # A release pushes the image to the registry that this name begins with; see "Release" in CONTRIBUTING.md.
   image: stock-bazaar:0.1.0
-  # No registry has it yet.
-  pull_policy: never
+  pull_policy: never # until a registry has the image
   restart: unless-stopped
   # Enough to finish open requests and hand over the leadership.
   stop_grace_period: 20s

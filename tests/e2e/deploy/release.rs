@@ -63,7 +63,7 @@ const CHECKOUT: &str = r#"
 sed -i 's#^  image: .*/#  image: #' compose.yaml
 unset CARGO_REGISTRY_TOKEN PYPI_TOKEN NPM_TOKEN REGISTRY_USER REGISTRY_TOKEN
 mkdir tools
-printf '#!/bin/sh\nif [ $2 = view ]; then [ -e released ] && echo false; else echo "$@" >released; fi\n' >tools/gh
+printf '#!/bin/sh\nif [ $2 = list ]; then [ ! -e offline ] && touch released && cut -d" " -f3 released; else echo "$@" >released; fi\n' >tools/gh
 chmod +x tools/gh
 PATH=$PWD/tools:$PATH
 refuses() { local text; if text=$(scripts/build/release "${@:2}" 2>&1); then false; fi; grep -- "$1" <<<"$text"; }
@@ -93,12 +93,22 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         touch {{bazaar-shop,bazaar-protocol,stock-bazaar}}-9.0.0-rc.1.crate stock_bazaar-9.0.0rc1-py3-none-any.whl \
           stock-bazaar-9.0.0-rc.1{{.tgz,-linux-{{x86_64,aarch64}}.tar.gz}} stock-bazaar_9.0.0~rc.1_{{amd64,arm64}}.deb \
           image-{{amd64,arm64}}.tar.gz
+        echo content | tee *
         cd ..
         for file in files/*; do
           mv $(echo $file | tr '~' '?') aside
-          refuses 'nothing was published' publish files
+          refuses 'lacks' publish files
+          touch $file
+          refuses 'or it is empty' publish files
+          rm $(echo $file | tr '~' '?')
           mv aside $file
         done
+        touch files/stock_bazaar-8.0.0-py3-none-any.whl
+        refuses 'is not of this release' publish files
+        rm files/*-8.0.0-*
+        touch offline
+        refuses 'cannot list the releases' publish files
+        rm offline
         sed -i.right 's#^  image: #&registry.example/#' compose.yaml
         echo '  pull_policy: never' >>compose.yaml
         refuses 'would never pull' publish files
@@ -107,7 +117,7 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         mv compose.yaml.right compose.yaml
         sed -i 's/^repository = .*/repository = ""/' Cargo.toml
         CARGO_REGISTRY_TOKEN=token refuses "need the repository's address" publish files
-        [ ! -e released ]
+        [ ! -s released ]
 
         scripts/build/release publish files
         grep -- 'create v9.0.0-rc.1 .*--prerelease .*/SHA256SUMS' released
