@@ -63,7 +63,7 @@ const CHECKOUT: &str = r#"
 sed -i 's#^  image: .*/#  image: #' compose.yaml
 unset CARGO_REGISTRY_TOKEN PYPI_TOKEN NPM_TOKEN REGISTRY_USER REGISTRY_TOKEN
 mkdir tools
-printf '#!/bin/sh\nif [ $2 = list ]; then [ ! -e offline ] && touch released && cut -d" " -f3 released; else echo "$@" >released; fi\n' >tools/gh
+printf '#!/bin/sh\nif [ $1 = api ]; then [ ! -e offline ] && touch released && cut -d" " -f3 released; else echo "$@" >released; fi\n' >tools/gh
 chmod +x tools/gh
 PATH=$PWD/tools:$PATH
 refuses() { local text; if text=$(scripts/build/release "${@:2}" 2>&1); then false; fi; grep -- "$1" <<<"$text"; }
