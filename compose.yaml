@@ -40,7 +40,14 @@ x-order-environment: &order-environment
 x-order: &order
   <<: *process
   # The same command at every start. A replica with an empty data directory waits without a vote until it is added.
-  command: [bazaar-order-raft]
+  # deploy/compose/restore keeps the file 'restoring' in every volume until all of them have the new data.
+  command:
+    - sh
+    - -c
+    - |
+      [ -e restoring ] || exec bazaar-order-raft
+      echo "error: cannot start, because a restore is not finished; run deploy/compose/restore again" >&2
+      exit 1
   healthcheck:
     test: [CMD, bazaar, ready, "http://127.0.0.1:16006"]
     interval: 5s

@@ -27,6 +27,12 @@ file=$(echo orders-*.backup)"#;
 impl Project {
     /// Runs the block that contains these words.
     async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
+        self.follow_guide_until(guide, words, |_| false).await
+    }
+
+    /// Like `follow_guide`, but a call of Docker reports a failure if `is_interrupted` accepts its arguments. The call
+    /// still has its effect.
+    async fn follow_guide_until(&mut self, guide: &str, words: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
         let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
         let mut shell = Command::new("timeout");
@@ -40,7 +46,7 @@ impl Project {
             let (streams, call) = call.split_once('\t').context("no arguments")?;
             let result = self.docker(&call.split('\t').collect::<Vec<_>>(), streams).await;
             println!("docker {call}: {result:?}");
-            codes.write_all(if result.is_ok() { b"0\n" } else { b"1\n" }).await?;
+            codes.write_all(if result.is_ok() && !is_interrupted(call) { b"0\n" } else { b"1\n" }).await?;
         }
         ensure!(shell.wait().await?.success(), "this block has failed:\n{script}");
         Ok(())
@@ -58,9 +64,12 @@ impl Project {
                 ensure!(shown.contains(r#""role":"#) && shown.contains(r#""events":["#), "{shown}");
             }
             ["compose", "start", name] => self.start(name).await?,
-            ["compose", "stop" | "kill", names @ ..] => {
+            ["compose", "kill", name] => self.kill(name).await?,
+            ["compose", "stop", names @ ..] => {
                 for name in names {
-                    self.kill(name).await?;
+                    if self.running.contains_key(*name) {
+                        self.kill(name).await?;
+                    }
                 }
             }
             ["compose", "down", "--volumes"] => {
@@ -94,6 +103,14 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
+    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| call.contains("\tstop\t"));
+    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "this block has failed")?;
+    for replica in ["order-1", "order-2", "order-3"] {
+        project.start(replica).await?;
+        project.container(replica)?.wait().await.context("a replica runs during a restore")?;
+        project.running.remove(replica);
+        check_reason(&project.engine.output(replica), "a restore is not finished")?;
+    }
     project.follow_guide("backup.md", "compose/restore").await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
