@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     load::{self, TOKEN},
-    measure::{child, usage::Group, zones},
+    measure::{child, repeat::Timing, usage::Group, zones},
     plan::STOCKS,
 };
 
@@ -34,11 +34,14 @@ pub struct ClusterStatus {
 }
 
 impl Bazaar {
-    /// Starts a new cluster with the default settings, and waits until it accepts trades.
-    pub async fn start() -> Result<Self> {
+    /// Starts a new cluster for a measurement with this timing, and waits until it accepts trades.
+    pub async fn start(timing: Timing) -> Result<Self> {
         // The benchmark's own checks read without a token. A token that is sent is always verified.
-        let mut cluster =
-            Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?.with_product_timeouts()?;
+        let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
+        // A quick run must pass on a busy machine too, where the default timeouts can cause an election.
+        if timing != Timing::QUICK {
+            cluster = cluster.with_product_timeouts()?;
+        }
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
         std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
         cluster.write_stocks((0..STOCKS).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;

@@ -60,7 +60,7 @@ pub async fn run(args: Args) -> Result<()> {
 /// Measures one row, then checks that the replicas agree and that the stocks match the orders.
 async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Result<()> {
     report(&format!("starting a new cluster for {}", row.name));
-    let bazaar = Bazaar::start().await?;
+    let bazaar = Bazaar::start(document.timing).await?;
     let term = bazaar.status().await?.term;
     let postgres = if with_postgres { Some(Postgres::start(row.load).await?) } else { None };
     document.add(compare(&bazaar, postgres.as_ref(), row, document.timing).await?);
