@@ -34,9 +34,15 @@ impl Project {
     /// still has its effect.
     async fn follow_guide_until(&mut self, guide: &str, words: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
-        let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
+        self.run_script(&block(guide, words)?.replace("deploy/", &scripts), is_interrupted).await
+    }
+
+    /// Runs a script in which this project takes the place of Docker. An error ends with the script's own error messages.
+    async fn run_script(&mut self, script: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
+        let script = format!("{DOCKER}\n{script}");
+        let errors = self.folder.path().join("errors");
         let mut shell = Command::new("timeout");
-        shell.current_dir(&self.folder);
+        shell.current_dir(&self.folder).stderr(fs::File::create(&errors)?);
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut codes = shell.stdin.take().context("no input")?;
@@ -48,7 +54,7 @@ impl Project {
             println!("docker {call}: {result:?}");
             codes.write_all(if result.is_ok() && !is_interrupted(call) { b"0\n" } else { b"1\n" }).await?;
         }
-        ensure!(shell.wait().await?.success(), "this block has failed:\n{script}");
+        ensure!(shell.wait().await?.success(), "this block has failed:\n{script}\n{}", fs::read_to_string(errors)?);
         Ok(())
     }
 
@@ -104,7 +110,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.bought("lost").await?;
 
     let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| call.contains("\tstop\t"));
-    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "this block has failed")?;
+    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     for replica in ["order-1", "order-2", "order-3"] {
         project.start(replica).await?;
         project.container(replica)?.wait().await.context("a replica runs during a restore")?;
@@ -114,6 +120,16 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("backup.md", "compose/restore").await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
+
+    // Once the replicas may start, the script must not ask for a second restore.
+    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| {
+        call.lines().any(|line| line.contains("rm ") && line.contains("/restoring"))
+    });
+    let error = interrupted.await.err().context("the restore went on")?.to_string();
+    let (_, advice) = error.split_once("do not restore again, but run:").with_context(|| error.clone())?;
+    project.run_script(advice, |_| false).await?;
+    let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
+    ensure!(number == 2, "the cluster of the first restore is back");
 
     project.wait_all_healthy().await?;
     project.down().await?;
