@@ -168,6 +168,7 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         says 'only starts the replicas' {restore}
         {shell}
         until bazaar buy GameStart 1 --key after-restore; do sleep 0.2; done
+        touch orders.backup
         {restore}
         bazaar order --key after-restore
         until says '"cluster_id": *"restored-' bazaar orders --output json; do sleep 0.2; done

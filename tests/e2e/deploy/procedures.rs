@@ -42,7 +42,7 @@ impl Project {
         let script = format!("{DOCKER}\n{script}");
         let errors = self.folder.path().join("errors");
         let mut shell = Command::new("timeout");
-        shell.current_dir(&self.folder).stderr(fs::File::create(&errors)?);
+        shell.current_dir(&self.folder).env("TMPDIR", self.folder.path()).stderr(fs::File::create(&errors)?);
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut codes = shell.stdin.take().context("no input")?;
@@ -142,6 +142,26 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("backup.md", "down --volumes").await?;
     project.wait_all_healthy().await?;
     ensure!(project.bought("next").await? == 1);
+    Ok(())
+}
+
+#[test]
+fn a_restore_under_compose_keeps_a_second_one_out_and_gives_advice_after_a_signal() -> Result<()> {
+    // In the exported function, $0 and $$ are those of the restore script.
+    let script = r#"docker() {
+          [ "$2" = stop ] || return 0
+          (docker() { :; }; "$0" /dev/null) || :
+          kill $$
+        }
+        export -f docker
+        deploy/compose/restore /dev/null"#;
+    let temporary = tempfile::tempdir()?;
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("TMPDIR", temporary.path());
+    let errors = String::from_utf8(shell.output()?.stderr)?;
+    check_reason(&errors, "cannot take the lock")?;
+    check_reason(&errors, "run it again")?;
+    ensure!(fs::read_dir(&temporary)?.next().is_none(), "the lock is left");
     Ok(())
 }
 

@@ -132,7 +132,8 @@ restore() {
   # Once a replica has started, it may take trades, which a second restore would lose. So from then on this file says that
   # only the start is left. Until then, a repetition begins anew, and its cluster gets another id.
   local placed=$bundles/restore-placed source
-  source=$(find "$@" -type f -printf '%f %s %T@\n' | cksum)
+  # Only the contents count, because the operator may fetch the same backup again.
+  source=$(find -H "$@" -type f -exec cksum {} + | cut -d' ' -f1,2 | sort | cksum)
   if [ "$(cat "$placed" 2>/dev/null)" = "$source" ]; then
     echo "all hosts have this data already; only the start of their replicas is left"
   else
