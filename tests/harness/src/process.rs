@@ -29,7 +29,8 @@ const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "baz
 /// in each test process.
 const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 
-/// Path of a program of this repository. In a test, the first call builds the programs from the current sources.
+/// Path of a program of this repository. In a test, the first call builds the programs from the current sources, with
+/// the profile of the test.
 ///
 /// # Panics
 /// If the build fails.
@@ -45,13 +46,11 @@ pub fn binary(name: &str) -> PathBuf {
             return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
-        // Tests are in `deps`, below the programs. The examples in doc comments are in a temporary folder.
-        let programs = match folder.parent() {
-            Some(parent) if folder.ends_with("deps") => parent.into(),
-            _ => project().join("target/release"),
-        };
-        build_programs(&programs)?;
-        Ok(programs)
+        // The place of the running program does not tell the profile: examples in doc comments are in a temporary folder.
+        let build = Path::new(env!("OUT_DIR")).ancestors().find(|folder| folder.ends_with("build"));
+        let programs = build.and_then(Path::parent).context("OUT_DIR is not below a folder 'build'")?;
+        build_programs(programs)?;
+        Ok(programs.into())
     });
     FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
 }
