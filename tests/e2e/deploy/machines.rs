@@ -233,6 +233,14 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         {upgrade}
         {procedures}
 
+        # Two replicas are enough to trade, and the repetition of the restore must keep those trades.
+        echo start bazaar-order-raft@3 >$MACHINE/fails
+        says 'run it again' {restore}
+        until bazaar buy GameStart 1 --key during-restore; do sleep 0.2; done
+        {restore}
+        until says Healthy bazaar status; do sleep 0.2; done
+        bazaar order --key during-restore
+
         umask 027
         {certificates}{token}
         says 'missing token' env -u BAZAAR_TOKEN bazaar sell GameStart 5000

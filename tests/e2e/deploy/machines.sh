@@ -55,16 +55,21 @@ stop() {
   flock "$MACHINE/$unit.pid" true
 }
 
+# A test can make one command fail, as a mistyped password does, by writing a part of it into the file 'fails'.
+fail_on_request() {
+  if [ -e "$MACHINE/fails" ] && [[ $* = *"$(cat "$MACHINE/fails")"* ]]; then rm "$MACHINE/fails"; exit 1; fi
+}
+
 case ${0##*/} in
   sudo)
-    # A test can make one command fail, as a mistyped password does, by writing a part of it into this file.
-    if [ -e "$MACHINE/fails" ] && [[ $* = *"$(cat "$MACHINE/fails")"* ]]; then rm "$MACHINE/fails"; exit 1; fi
+    fail_on_request "$@"
     exec "${@/#\/usr\/share\/bazaar/$UNITS}" ;;
   apt | apt-get) install_package "$@" ;;
   ssh) [ "$1" != -t ] || shift; enter "$@" ;;
   scp) host=${!#}; ssh "${host%:*}" "cd $PWD; cp -r ${*:2:$#-2} \$MACHINE/home/${host##*:}" ;;
   systemctl)
     for unit in "${@:2}"; do
+      fail_on_request "$1 $unit"
       case $1/$unit in
         */--*) ;;
         is-enabled/*) [ -e "$MACHINE/$unit" ] && echo enabled ;;

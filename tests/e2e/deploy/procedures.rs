@@ -17,7 +17,7 @@ const DOCKER: &str = r#"exec 3<&0 4>&1 </dev/null >/dev/null
 docker() {
   local IFS=$'\t'
   exec 5<&0 6>&1
-  printf '%s\t%s\0' "</proc/$$/fd/5 >>/proc/$$/fd/6" "$*" >&4
+  printf '%s\t%s\0' "</proc/$BASHPID/fd/5 >>/proc/$BASHPID/fd/6" "$*" >&4
   read -r -u 3 code
   return "$code"
 }
@@ -31,15 +31,10 @@ impl Project {
     }
 
     /// Like `follow_guide`, but a call of Docker reports a failure if `is_interrupted` accepts its arguments. The call
-    /// still has its effect.
+    /// still has its effect. An error ends with the block's own error messages.
     async fn follow_guide_until(&mut self, guide: &str, words: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
-        self.run_script(&block(guide, words)?.replace("deploy/", &scripts), is_interrupted).await
-    }
-
-    /// Runs a script in which this project takes the place of Docker. An error ends with the script's own error messages.
-    async fn run_script(&mut self, script: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
-        let script = format!("{DOCKER}\n{script}");
+        let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
         let errors = self.folder.path().join("errors");
         let mut shell = Command::new("timeout");
         shell.current_dir(&self.folder).env("TMPDIR", self.folder.path()).stderr(fs::File::create(&errors)?);
@@ -121,15 +116,14 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 
-    // Once the replicas may start, the script must not ask for a second restore.
-    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| {
-        call.lines().any(|line| line.contains("rm ") && line.contains("/restoring"))
-    });
-    let error = interrupted.await.err().context("the restore went on")?.to_string();
-    let (_, advice) = error.split_once("do not restore again, but run:").with_context(|| error.clone())?;
-    project.run_script(advice, |_| false).await?;
-    let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
+    // Once the replicas may start, a repetition must keep their trades.
+    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| call.contains("\tup\t"));
+    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
+    let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
     ensure!(number == 2, "the cluster of the first restore is back");
+    project.follow_guide("backup.md", "compose/restore").await?;
+    let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
+    ensure!(number == 3, "the repetition has lost a trade");
 
     project.wait_all_healthy().await?;
     project.down().await?;
@@ -150,11 +144,11 @@ fn a_restore_under_compose_keeps_a_second_one_out_and_gives_advice_after_a_signa
     // In the exported function, $0 and $$ are those of the restore script.
     let script = r#"docker() {
           [ "$2" = stop ] || return 0
-          (docker() { :; }; "$0" /dev/null) || :
+          (docker() { :; }; "$0" README.md) || :
           kill $$
         }
         export -f docker
-        deploy/compose/restore /dev/null"#;
+        deploy/compose/restore README.md"#;
     let temporary = tempfile::tempdir()?;
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("TMPDIR", temporary.path());

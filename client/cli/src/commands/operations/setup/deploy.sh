@@ -135,7 +135,7 @@ restore() {
   # Only the contents count, because the operator may fetch the same backup again.
   source=$(find -H "$@" -type f -exec cksum {} + | cut -d' ' -f1,2 | sort | cksum)
   if [ "$(cat "$placed" 2>/dev/null)" = "$source" ]; then
-    echo "all hosts have this data already; only the start of their replicas is left"
+    echo "$placed says that the replicas have this data already; only their start is left"
   else
     # This comes first, so that a damaged backup stops nothing.
     unpacked=$(mktemp -d "$bundles/unpacked.XXXXXX")
