@@ -241,6 +241,14 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         until says Healthy bazaar status; do sleep 0.2; done
         bazaar order --key during-restore
 
+        # One survivor is enough, but the restore must not replace its own source.
+        systemctl stop bazaar-order-raft@{{1,2,3}}
+        says 'name a copy' sudo /usr/share/bazaar/deploy restore /var/lib/bazaar/replica-2/
+        cp -r /var/lib/bazaar/replica-2 survivor
+        sudo /usr/share/bazaar/deploy restore survivor
+        until bazaar order 1; do sleep 0.2; done
+        until says Healthy bazaar status; do sleep 0.2; done
+
         umask 027
         {certificates}{token}
         says 'missing token' env -u BAZAAR_TOKEN bazaar sell GameStart 5000

@@ -121,7 +121,10 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
     ensure!(number == 2, "the cluster of the first restore is back");
-    project.follow_guide("backup.md", "compose/restore").await?;
+    // Once the record may be gone, the script must not ask for another repetition.
+    let interrupted = project
+        .follow_guide_until("backup.md", "compose/restore", |call| call.contains("rm -f order-?/restore-placed; sync"));
+    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "do not restore again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
     ensure!(number == 3, "the repetition has lost a trade");
 

@@ -157,8 +157,10 @@ restore() {
   after_failure='Run the command again. It then only starts the replicas.'
   on_each 'start the replica' start_replica "${ids[@]}"
   operator ready --wait-s 120
-  rm "$placed"
+  # This comes first: without the record, nobody must be tempted to repeat the restore.
   echo 'restored; now read "After a restore" in docs/guides/backup.md'
+  rm "$placed"
+  sync -f "$bundles"
 }
 
 case ${1:-} in
