@@ -158,7 +158,7 @@ restore() {
   on_each 'start the replica' start_replica "${ids[@]}"
   operator ready --wait-s 120
   # This comes first: without the record, nobody must be tempted to repeat the restore.
-  echo 'restored; now read "After a restore" in docs/guides/backup.md'
+  echo 'finished; now read "After a restore" in docs/guides/backup.md'
   rm "$placed"
   sync -f "$bundles"
 }
