@@ -117,6 +117,14 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         mv compose.yaml.right compose.yaml
         sed -i 's/^repository = .*/repository = ""/' Cargo.toml
         CARGO_REGISTRY_TOKEN=token refuses "need the repository's address" publish files
+        git init --quiet
+        git add Cargo.toml
+        git -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test
+        refuses 'not that of the tag' publish files
+        git tag --no-sign v9.0.0-rc.1
+        echo >>Cargo.toml
+        refuses 'not that of the tag' publish files
+        git checkout Cargo.toml
         [ ! -s released ]
 
         scripts/build/release publish files
