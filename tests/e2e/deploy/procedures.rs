@@ -37,7 +37,7 @@ impl Project {
         let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
         let errors = self.folder.path().join("errors");
         let mut shell = Command::new("timeout");
-        shell.current_dir(&self.folder).env("TMPDIR", self.folder.path()).stderr(fs::File::create(&errors)?);
+        shell.current_dir(&self.folder).stderr(fs::File::create(&errors)?);
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut codes = shell.stdin.take().context("no input")?;
@@ -56,6 +56,9 @@ impl Project {
     async fn docker(&mut self, arguments: &[&str], streams: &str) -> Result<()> {
         match arguments {
             ["compose", "up", .., "--detach"] => self.up().await?,
+            // The restore script keeps a container of this service. Here, each command gets its own.
+            ["compose", "run", "--rm", "--detach", .., "operator", "sleep", "infinity"] | ["rm", "--force", ..] => {}
+            ["exec", "--interactive", _, command @ ..] => drop(self.run("operator", command, streams).await?),
             ["compose", "run", "--rm", "-T", name, command @ ..] | ["compose", "run", "--rm", name, command @ ..] => {
                 self.run(name, command, streams).await?;
             }
@@ -144,21 +147,23 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
 
 #[test]
 fn a_restore_under_compose_keeps_a_second_one_out_and_gives_advice_after_a_signal() -> Result<()> {
-    // In the exported function, $0 and $$ are those of the restore script.
+    // In the exported function, $0 and $$ are those of the restore script. A folder stands for the named container.
     let script = r#"docker() {
-          [ "$2" = stop ] || return 0
-          (docker() { :; }; "$0" README.md) || :
-          kill $$
+          case $* in
+            *--name*) mkdir "$CONTAINERS/restore" ;;
+            rm*) rmdir "$CONTAINERS/restore" ;;
+            'compose stop'*) [ -n "${INNER:-}" ] || INNER=yes "$0" README.md || :; kill $$ ;;
+          esac
         }
         export -f docker
         deploy/compose/restore README.md"#;
-    let temporary = tempfile::tempdir()?;
+    let containers = tempfile::tempdir()?;
     let mut shell = std::process::Command::new("bash");
-    shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("TMPDIR", temporary.path());
+    shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("CONTAINERS", containers.path());
     let errors = String::from_utf8(shell.output()?.stderr)?;
     check_reason(&errors, "cannot take the lock")?;
     check_reason(&errors, "run it again")?;
-    ensure!(fs::read_dir(&temporary)?.next().is_none(), "the lock is left");
+    ensure!(fs::read_dir(&containers)?.next().is_none(), "the lock is left");
     Ok(())
 }
 
