@@ -94,8 +94,7 @@ impl Browser {
 
     /// Sets the width of the window and the colour scheme of the page (`light` or `dark`).
     pub(crate) async fn set_appearance(&self, width: u64, scheme: &str) -> Result<()> {
-        let window = json!({ "width": width, "height": WINDOW_HEIGHT, "deviceScaleFactor": 1, "mobile": false });
-        self.devtools("Emulation.setDeviceMetricsOverride", window).await?;
+        self.resize(width, WINDOW_HEIGHT).await?;
         let features = json!([
             { "name": "prefers-color-scheme", "value": scheme },
             { "name": "prefers-reduced-motion", "value": "reduce" },
@@ -103,12 +102,20 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", json!({ "features": features })).await.map(drop)
     }
 
+    async fn resize(&self, width: u64, height: u64) -> Result<()> {
+        let window = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", window).await.map(drop)
+    }
+
     /// Saves a PNG of the whole page.
     pub(crate) async fn screenshot(&self, width: u64, file: &Path) -> Result<()> {
         let height =
             self.eval("document.documentElement.scrollHeight").await?.as_u64().context("the page has no height")?;
-        let clip = json!({ "x": 0, "y": 0, "width": width, "height": height.min(SCREENSHOT_HEIGHT_MAX), "scale": 1 });
-        self.capture(clip, file).await
+        let height = height.min(SCREENSHOT_HEIGHT_MAX);
+        // Otherwise a message at the bottom of the window would cover the middle of the picture.
+        self.resize(width, height).await?;
+        self.capture(json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 }), file).await?;
+        self.resize(width, WINDOW_HEIGHT).await
     }
 
     /// Saves a PNG of the rectangle from the top left of the element `first` to the bottom right of `last`.
