@@ -13,7 +13,8 @@ install   Writes the bundles again from the files in $bundles/operator, which al
 restore   Replaces the cluster with a new one that has the orders of a backup, or of the data directories of stopped
           replicas. Each host keeps its old data under a name like /var/lib/bazaar/replica-1.~1~.
 
-Both stop at the first failure, and say which hosts are done. Then run the same command again.
+Both stop at the first failure, and say which hosts are done. Then run the same command again, unless the restore has
+said 'succeeded'.
 TEXT
 }
 
@@ -158,7 +159,7 @@ restore() {
   on_each 'start the replica' start_replica "${ids[@]}"
   operator ready --wait-s 120
   # This comes first: without the record, nobody must be tempted to repeat the restore.
-  echo 'finished; now read "After a restore" in docs/guides/backup.md'
+  echo 'succeeded; now read "After a restore" in docs/guides/backup.md'
   rm "$placed"
   sync -f "$bundles"
 }
