@@ -128,6 +128,8 @@ async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -
     let [first, second] = [id % 3 + 1, (id + 1) % 3 + 1].map(|follower| follower.to_string());
     let told = cluster.succeeds(&["kill", &first])?;
     ensure!(told.lines().count() == 1, "{told}");
+    let (status, body) = cluster.prepared.trade("missed", "S0", "buy", 1).await?;
+    ensure!(status == 200, "{status} {body}");
     let told = cluster.succeeds(&["pause", &second])?;
     ensure!(told.contains("no majority is left: 1 of 3 replicas"), "{told}");
 
@@ -144,7 +146,9 @@ async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -
     let (reason, advice) = error.lines().last().and_then(|line| line.split_once("; ")).context("no advice")?;
     ensure!(reason.starts_with("error: outcome unknown: ") && advice == "retry safely with --key 'k'", "{error}");
 
-    cluster.succeeds(&["resume", &second])?;
+    // A leader without a majority votes for any replica with the whole log, so the paused one could take its place. The
+    // killed one has missed a trade, and cannot be elected (Raft paper, section 5.4.1).
+    cluster.succeeds(&["restart", &first])?;
     event(&cluster, id, "quorum_back").await?;
     ensure!(raft(&cluster, id).await?["problem"].is_null());
     Ok(())
