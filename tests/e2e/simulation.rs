@@ -1,6 +1,6 @@
 //! Seeds of the simulation.
 
-use std::{fs, process::Command};
+use std::{fs, os::unix::fs::symlink, process::Command};
 
 use bazaar_harness::process::binary;
 use bazaar_sim::{Fault, Options, Run};
@@ -47,4 +47,31 @@ fn all_rules_hold_in_the_first_seeds() {
     ] {
         assert!(text.contains(covered) && !text.contains(&format!(" 0 {covered}")), "no {covered}: {text}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_seed_passes_where_no_temporary_directory_allows_execution() {
+    let temporary = tempfile::tempdir().unwrap();
+    let script = r#"
+        for directory in "$TMPDIR" /dev/shm; do mount -t tmpfs -o noexec tmpfs "$directory"; done
+        exec "$0" --seeds 1 --faults power-loss"#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "--net", "sh", "-ec", script]).arg(binary("bazaar-sim")).env("TMPDIR", temporary.path());
+    let output = shell.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
+fn nothing_runs_if_one_binary_ignores_the_preloaded_libraries() {
+    let programs = tempfile::tempdir().unwrap();
+    for name in ["bazaar", "bazaar-catalog", "bazaar-order-raft"] {
+        symlink(binary(name), programs.path().join(name)).unwrap();
+    }
+    let compile = "echo 'int main() {}' | cc -static -x c -o bazaar-frontend -";
+    assert!(Command::new("sh").args(["-c", compile]).current_dir(&programs).status().unwrap().success());
+    let options = Options { seed: 1, faults: Vec::new(), programs: programs.path().into(), mutant: None };
+    let error = format!("{:#}", bazaar_sim::run(&binary("bazaar-sim"), &options).unwrap_err());
+    assert!(error.contains("bazaar-frontend: it did not load runtime.so"), "{error}");
 }

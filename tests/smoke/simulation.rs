@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use bazaar_harness::process::binary;
+use bazaar_harness::{command::run, process::binary, refusal::check_reason};
 
 fn simulate(seed: &str, faults: &str) -> Result<()> {
     let arguments = ["--first", seed, "--seeds", "1", "--jobs", "1", "--faults", faults];
@@ -30,4 +30,11 @@ fn all_rules_hold_when_processes_are_cut_off_paused_and_killed() -> Result<()> {
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
 fn all_rules_hold_when_disks_are_damaged_or_replaced() -> Result<()> {
     simulate("3", "damaged-state,damaged-log,new-machine")
+}
+
+#[test]
+fn a_driver_outside_the_simulation_refuses_to_start() -> Result<()> {
+    let mut driver = Command::new(binary("bazaar-sim"));
+    driver.args(["--drive", "{}"]);
+    check_reason(&run(driver)?.err, "the driver is not simulated")
 }

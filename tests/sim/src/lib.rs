@@ -11,12 +11,13 @@ mod kernel;
 pub mod shim;
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context, Result};
+use rustix::fs::statvfs;
 use tempfile::TempDir;
 
 pub use self::driver::{Fault, Options, Summary, drive};
@@ -27,6 +28,10 @@ use self::kernel::{
 
 /// The driver's account of a run, in its folder.
 const STORY: &str = "story.log";
+/// What the driver starts.
+const BINARIES: [&str; 4] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft"];
+/// Leaves room for many runs in parallel. A disk that really fills up would be a fault that no seed has injected.
+const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A run that has ended.
 #[derive(Debug)]
@@ -47,8 +52,7 @@ pub struct Run {
 /// # Errors
 /// If the simulation itself fails. A broken rule is in [`Run::verdict`].
 pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
-    // Runs write many small files, and never need a real disk.
-    let folder = TempDir::with_prefix_in("bazaar-sim-", "/dev/shm").or_else(|_| TempDir::with_prefix("bazaar-sim-"))?;
+    let folder = create_run_directory(simulator)?;
     let driver = Program {
         host: Host::DRIVER,
         path: simulator.to_owned(),
@@ -57,7 +61,8 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         output: PathBuf::from(STORY),
         restart_reasons: Vec::new(),
     };
-    let ended = Kernel::run(options.seed, folder.path(), &driver);
+    let binaries = BINARIES.map(|name| options.programs.join(name));
+    let ended = Kernel::run(options.seed, folder.path(), &driver, &binaries);
     let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();
     // Advice names the configuration, whose folder is the only thing that differs between two runs of a seed.
     let story = story.replace(&*folder.path().to_string_lossy(), ".");
@@ -69,4 +74,25 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         summary.counts.insert("partial writes".into(), ended.partial_writes);
     }
     Ok(Run { verdict, story, trace: ended.trace, simulated: ended.simulated, folder })
+}
+
+/// Creates the directory for the data and the preloaded libraries of one run.
+///
+/// A run writes many small files and needs no real disk, so memory is the first choice. But containers have a tiny
+/// `/dev/shm` with `noexec`, and hardened hosts mount `/tmp` with `noexec` too. The simulator's own directory is the last
+/// resort, because it evidently allows execution.
+fn create_run_directory(simulator: &Path) -> Result<TempDir> {
+    let candidates = ["/dev/shm".into(), env::temp_dir(), simulator.with_file_name("")];
+    let has_room = |path: &Path| statvfs(path).is_ok_and(|disk| disk.f_bavail * disk.f_frsize >= FREE_BYTES_MIN);
+    let mut suitable = candidates.iter().filter(|path| shim::allows_execution(path) && has_room(path));
+    // The processes see their directory without symbolic links, and `run` must recognize it in their output.
+    suitable.find_map(|path| TempDir::with_prefix_in("bazaar-sim-", path.canonicalize().ok()?).ok()).with_context(
+        || {
+            format!(
+                "the simulation needs a writable directory that has {} MiB free and is not mounted with noexec; \
+             set TMPDIR to one (tried {candidates:?})",
+                FREE_BYTES_MIN >> 20
+            )
+        },
+    )
 }

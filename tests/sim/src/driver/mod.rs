@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bazaar_server::process::output::print_line;
 use clap::ValueEnum;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -109,6 +109,7 @@ impl Context {
 
 /// The `main` of the first simulated process. `options` is JSON.
 pub fn drive(options: &str) -> Result<()> {
+    ensure!(crate::kernel::is_in_control(), "the driver is not simulated, and would use the real network");
     let options: Options = serde_json::from_str(options)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let context = Context { options, started: Instant::now(), commands: Cell::new(0), summary: RefCell::default() };

@@ -44,7 +44,7 @@ pub(crate) enum Call {
     Reset(Host),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Program {
     pub(crate) host: Host,
     pub(crate) path: PathBuf,

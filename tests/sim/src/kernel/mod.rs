@@ -31,6 +31,7 @@ use crate::shim::Shim;
 type Nanos = i64;
 
 const RUNTIME: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/runtime.so"));
+const RUNTIME_FILE: &str = "runtime.so";
 /// The driver ends much earlier, because each of its waits has a limit.
 const RUN_MAX: Nanos = 3_600_000_000_000;
 /// What a connection can hold in each direction; the seed chooses one. Messages are small in a simulated run, so only
@@ -67,9 +68,18 @@ pub(crate) struct Kernel {
 
 impl Kernel {
     /// Runs `driver` in `folder` until it exits, and then kills all processes that it has started.
-    pub(crate) fn run(seed: u64, folder: &Path, driver: &Program) -> Result<Ended> {
-        let runtime = folder.join("runtime.so");
-        fs::write(&runtime, RUNTIME)?;
+    ///
+    /// `binaries` are those that the driver will start. Nothing runs unless the kernel can control all of them.
+    pub(crate) fn run(seed: u64, folder: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
+        let shim = Shim::install(folder)?.library();
+        fs::write(folder.join(RUNTIME_FILE), RUNTIME)?;
+        // The shim comes first, so that it calls the runtime in place of the C library. The paths are relative, because
+        // LD_PRELOAD has no way to quote a space or a colon.
+        let preload = format!("./{}:./{RUNTIME_FILE}", shim.strip_prefix(folder)?.display());
+        for binary in binaries.iter().chain([&driver.path]) {
+            let probe = Program { path: binary.clone(), arguments: vec!["--help".into()], ..driver.clone() };
+            check_control(&probe, folder, &preload)?;
+        }
         let mut rng = StdRng::seed_from_u64(seed);
         let mut kernel = Self {
             now: 0,
@@ -77,8 +87,7 @@ impl Kernel {
             buffer_bytes: BUFFER_BYTES[rng.random_range(0..BUFFER_BYTES.len())],
             rng,
             folder: folder.to_owned(),
-            // The shim comes first, so that it calls the runtime in place of the C library.
-            preload: format!("{}:{}", Shim::install(folder)?.library().display(), runtime.display()),
+            preload,
             machines: BTreeMap::new(),
             processes: BTreeMap::new(),
             started: 0,
@@ -238,4 +247,21 @@ impl Kernel {
             Setting::FreeBytes(bytes) => machine.free_bytes = bytes.unwrap_or(i64::MAX),
         }
     }
+}
+
+/// Fails unless a binary loads the runtime. If the dynamic linker cannot preload a library, it runs the binary anyway,
+/// on the real network. So `probe` must have harmless arguments. Under control, it is killed before its `main`.
+fn check_control(probe: &Program, folder: &Path, preload: &str) -> Result<()> {
+    let first = Process::start(probe, None, folder, preload)?.next_message()?;
+    ensure!(
+        first.is_some_and(|message| matches!(message.kind, Kind::Start)),
+        "cannot simulate {}: it did not load {RUNTIME_FILE}; it must be linked dynamically, without setuid or capabilities",
+        probe.path.display()
+    );
+    Ok(())
+}
+
+/// Whether the calling process runs under the simulated kernel.
+pub(crate) fn is_in_control() -> bool {
+    fs::read_to_string("/proc/self/maps").is_ok_and(|maps| maps.contains(&format!("/{RUNTIME_FILE}\n")))
 }

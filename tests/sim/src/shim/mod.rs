@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 
 pub use self::power::{Lost, files};
@@ -38,6 +38,8 @@ impl Shim {
     /// Puts the library into `folder`, unless it is there.
     pub fn install(folder: &Path) -> Result<Self> {
         ensure!(Self::IS_SUPPORTED, "this needs Linux with the GNU C library");
+        // The dynamic linker only warns about a library that it cannot preload, so no fault would be injected.
+        ensure!(allows_execution(folder), "{} is mounted with noexec; set TMPDIR to another place", folder.display());
         let shim = Self { folder: folder.join("shim") };
         if !shim.library().exists() {
             fs::create_dir_all(&shim.folder)?;
@@ -59,7 +61,12 @@ impl Shim {
             fs::write(clock, [0; 16])?;
         }
         let set = |name: &str, path: &Path| format!("{name}={}", path.display());
-        Ok([set("LD_PRELOAD", &self.library()), set("SHIM_FOLDER", &folder), set("SHIM_DATA", data)])
+        let preload = set("LD_PRELOAD", &self.library());
+        ensure!(
+            !preload.contains([' ', ':']),
+            "{preload} cannot contain a space or a colon; set TMPDIR to another place"
+        );
+        Ok([preload, set("SHIM_FOLDER", &folder), set("SHIM_DATA", &without_symlinks(data)?)])
     }
 
     fn controls(&self, process: impl Display + Copy) -> PathBuf {
@@ -149,4 +156,23 @@ impl Shim {
     pub(crate) fn sync_all(&self, process: impl Display + Copy, data: &Path) -> Result<()> {
         Ok(fs::write(self.controls(process).join("synced"), power::records_of(data)?)?)
     }
+}
+
+/// Whether libraries can be loaded from a directory, which the mount option `noexec` forbids.
+#[cfg(target_os = "linux")]
+pub(crate) fn allows_execution(directory: &Path) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|disk| !disk.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn allows_execution(_: &Path) -> bool {
+    true
+}
+
+/// Spells a path as `/proc/self/fd` does, which is how the library recognizes a watched file. It need not exist yet.
+fn without_symlinks(path: &Path) -> Result<PathBuf> {
+    path.canonicalize().or_else(|_| {
+        let (parent, name) = path.parent().zip(path.file_name()).context("expected an absolute path")?;
+        Ok(without_symlinks(parent)?.join(name))
+    })
 }
