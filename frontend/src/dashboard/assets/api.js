@@ -34,9 +34,16 @@ const TIMEOUT_MS = 15_000;
 
 // Sends a GET, or a POST if there is a body. Returns the body of the response and its `cluster`; never throws.
 export async function call(path, { body, headers, signal, timeoutMs = TIMEOUT_MS } = {}) {
-  const post = body && { method: "POST", body: JSON.stringify(body), headers: { "Content-Type": "application/json", ...headers } };
+  const post = body && {
+    method: "POST",
+    body: JSON.stringify(body),
+    headers: { "Content-Type": "application/json", ...headers },
+  };
   try {
-    const response = await request(path, { ...post, signal: AbortSignal.any([AbortSignal.timeout(timeoutMs), signal].filter(Boolean)) });
+    const response = await request(path, {
+      ...post,
+      signal: AbortSignal.any([AbortSignal.timeout(timeoutMs), signal].filter(Boolean)),
+    });
     const result = await response.json();
     if (result.data || result.error?.kind) return { ...result, cluster: response.headers.get("X-Cluster-Id") };
   } catch {
@@ -62,7 +69,8 @@ let isWaiting = false;
 let onDecided;
 
 // Browsers offer randomUUID only on pages with TLS.
-export const newKey = () => [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+export const newKey = () =>
+  [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 
 // The statuses with which a leader rejects an operation.
 const REJECTIONS = [403, 404, 409, 412, 422];
@@ -80,7 +88,8 @@ export function announce(text) {
   if (!undecided) showResult(text, false);
 }
 
-const showUndecided = (reason) => showResult(`outcome of ${undecided.doing} unknown (key ${undecided.key}): ${reason}`, true);
+const showUndecided = (reason) =>
+  showResult(`outcome of ${undecided.doing} unknown (key ${undecided.key}): ${reason}`, true);
 
 function dropUndecided() {
   localStorage.removeItem(SAVED + undecided.key);
@@ -105,7 +114,10 @@ export function submit(doing, path, body, headers) {
 function retry() {
   const { owner } = undecided;
   if (sender && owner === (sender.name ?? null)) send({ isFirst: false });
-  else showUndecided(owner ? `sign in as ${owner} to try again` : "it was sent without a token; look for it among the orders");
+  else
+    showUndecided(
+      owner ? `sign in as ${owner} to try again` : "it was sent without a token; look for it among the orders",
+    );
 }
 
 async function send({ isFirst }) {

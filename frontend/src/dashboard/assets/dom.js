@@ -11,7 +11,8 @@ function escaped(value) {
 // A template tag that escapes all values except its own results. It leaves out `false` and `undefined`.
 export const html = (raw, ...values) => ({ markup: String.raw({ raw }, ...values.map(escaped)).replace(/\n */g, "") });
 
-const keyOf = (node) => (node.nodeType === Node.ELEMENT_NODE && (node.dataset.key || node.dataset.action || node.id)) || "";
+const keyOf = (node) =>
+  (node.nodeType === Node.ELEMENT_NODE && (node.dataset.key || node.dataset.action || node.id)) || "";
 
 const isSameKind = (one, other) =>
   one.nodeType === other.nodeType && one.nodeName === other.nodeName && keyOf(one) === keyOf(other);
@@ -60,5 +61,6 @@ export function show(container, { markup }) {
   template.innerHTML = markup;
   updateChildren(container, template.content);
   // If the focused element is gone, stay near it. Another button must not get the focus, or Enter would press that one.
-  if (focused && !focused.isConnected) (lane?.querySelector('[tabindex="0"]') ?? section).focus({ preventScroll: true });
+  if (focused && !focused.isConnected)
+    (lane?.querySelector('[tabindex="0"]') ?? section).focus({ preventScroll: true });
 }

@@ -22,7 +22,8 @@ const amount = ({ type, quantity, price }) => cents(price) * BigInt(type === "bu
 const total = (lines) => money(lines.reduce((sum, line) => sum + amount(line), 0n));
 const utc = (time) => `${time.slice(0, 10)} ${time.slice(11, 19)} UTC`;
 const details = (...texts) => html`<small>${texts.filter(Boolean).join(" · ")}</small>`;
-const button = (action, title, subject) => html`<button data-action="${action}" aria-label="${title} ${subject}">${title}</button>`;
+const button = (action, title, subject) =>
+  html`<button data-action="${action}" aria-label="${title} ${subject}">${title}</button>`;
 const ACTIONS_TITLE = html`<span class="visually-hidden">Actions</span>`;
 const table = (titles, rows) =>
   html`<table data-key="rows"><thead><tr>${titles.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead><tbody>${rows}</tbody></table>`;
@@ -55,7 +56,8 @@ class List {
     this.dueAt = Infinity;
     this.reading = new AbortController();
     const { signal } = this.reading;
-    const get = (path, query) => call(`${path}?${new URLSearchParams(Object.entries(query).filter(([, value]) => value))}`, { signal });
+    const get = (path, query) =>
+      call(`${path}?${new URLSearchParams(Object.entries(query).filter(([, value]) => value))}`, { signal });
     const { data, error, cluster, next_after: after, next_before: before } = await this.read(get, this.cursors.at(-1));
     if (signal.aborted) return;
     // After an error, the last known items stay, unless they belong to another page or search.
@@ -71,10 +73,13 @@ class List {
     // The advice after the semicolon is for programs. This page tries again by itself.
     const problem = error && `Cannot update the ${id}: ${error.message.split(";")[0]}`;
     const note = items ? items.length === 0 && (next ? `No ${id} on this page.` : this.empty()) : "Loading …";
-    show(byId(`${id}-list`), html`
+    show(
+      byId(`${id}-list`),
+      html`
       ${items?.length > 0 && table(this.titles, items.map(this.row))}
       <p data-key="note" role="status" class="${error ? "bad" : "note"}">${problem ?? note}</p>
-      <div data-key="pages" class="buttons">${cursors.length > 0 && button("previous", "Previous", id)}${Boolean(next) && button("next", "Next", id)}</div>`);
+      <div data-key="pages" class="buttons">${cursors.length > 0 && button("previous", "Previous", id)}${Boolean(next) && button("next", "Next", id)}</div>`,
+    );
   }
 }
 
@@ -85,7 +90,12 @@ const stocks = new List({
   // Names are case-sensitive. If none matches, this tries the usual spellings.
   async read(get, after) {
     const text = byId("search").value.trim();
-    for (const prefix of new Set([text, text.charAt(0).toUpperCase() + text.slice(1), text.toUpperCase(), text.toLowerCase()])) {
+    for (const prefix of new Set([
+      text,
+      text.charAt(0).toUpperCase() + text.slice(1),
+      text.toUpperCase(),
+      text.toLowerCase(),
+    ])) {
       const page = await get("/stocks", { prefix, after, limit: 10 });
       if (page.error?.kind === "invalid_request") break;
       if (page.error || page.data.length > 0) return page;
@@ -113,7 +123,8 @@ const lacksAccount = (stock) => !account() && (stock.sellers === "owners" || sto
 function possibleSides(stock) {
   if (!may("trade") || !stock.open || lacksAccount(stock)) return [];
   const hasAllPositions = positions.items && !positions.next && positions.cursors.length === 0;
-  const position = positions.items?.find(({ name }) => name === stock.name) ?? (hasAllPositions && { quantity: 0, held: 0 });
+  const position =
+    positions.items?.find(({ name }) => name === stock.name) ?? (hasAllPositions && { quantity: 0, held: 0 });
   const isAtLimit = position && position.quantity + position.held >= (stock.max_per_account ?? Infinity);
   const isFull = stock.on_hand >= (stock.max_quantity ?? Infinity);
   const maySell = stock.sellers === "owners" ? !position || position.quantity > 0 : stock.sellers !== "nobody";
@@ -137,7 +148,9 @@ const holds = new List({
   row(hold) {
     const { id, lines } = hold;
     const leftMs = Date.parse(hold.expires) - serverTimeMs();
-    const shown = lines.slice(0, HOLD_LINES_SHOWN).map(({ quantity, name }) => html`<div>${grouped(quantity)}&nbsp;×&nbsp;${name}</div>`);
+    const shown = lines
+      .slice(0, HOLD_LINES_SHOWN)
+      .map(({ quantity, name }) => html`<div>${grouped(quantity)}&nbsp;×&nbsp;${name}</div>`);
     const more = lines.length > shown.length && `and ${grouped(lines.length - shown.length)} more`;
     return html`<tr data-key="${id}">
       <th scope="row">${shown}${details(more, `basket ${id}`, !account() && hold.account, `total ${total(lines)}`)}</th>
@@ -150,12 +163,14 @@ const positions = new List({
   id: "positions",
   titles: ["Stock", "Owned", "Held"],
   empty: () => (account() ? `${account()} has no positions.` : "Enter an account to see what it owns."),
-  read: (get, after) => (account() ? get(`/accounts/${encodeURIComponent(account())}`, { after, limit: 10 }) : { data: [] }),
+  read: (get, after) =>
+    account() ? get(`/accounts/${encodeURIComponent(account())}`, { after, limit: 10 }) : { data: [] },
   row: ({ name, quantity, held }) =>
     html`<tr data-key="${name}"><th scope="row">${name}</th><td>${grouped(quantity)}</td><td>${grouped(held)}</td></tr>`,
 });
 
-const inWords = ({ type, quantity, name, returns }) => `${returns ? "returned" : { buy: "bought", sell: "sold" }[type]} ${grouped(quantity)} ${name}`;
+const inWords = ({ type, quantity, name, returns }) =>
+  `${returns ? "returned" : { buy: "bought", sell: "sold" }[type]} ${grouped(quantity)} ${name}`;
 
 const orders = new List({
   id: "orders",
@@ -214,7 +229,10 @@ function renderBasket() {
   const content = html`${table(["Stock", "Quantity", ACTIONS_TITLE], lines.map(row))}<div class="buttons">
     <strong role="status">Total ${total(lines)}</strong>${lines.every(({ type }) => type === "buy") && holding}
     <button class="primary" data-action="order">Order now</button></div>`;
-  show(byId("basket-list"), lines.length > 0 ? content : html`<p class="note">Add stocks to trade them together: all lines or none.</p>`);
+  show(
+    byId("basket-list"),
+    lines.length > 0 ? content : html`<p class="note">Add stocks to trade them together: all lines or none.</p>`,
+  );
 }
 
 function render() {
@@ -240,13 +258,20 @@ function chooseStock(action, stock) {
     basket.set(name, { ...line, price, quantity: line.quantity + quantity, problem: undefined });
     announce(`added ${grouped(quantity)} ${name} to the basket`);
   } else {
-    submit(`${action}ing ${grouped(quantity)} ${name}`, "/orders", { ...requestLine({ name, type: action, quantity, price }), account: account() });
+    submit(`${action}ing ${grouped(quantity)} ${name}`, "/orders", {
+      ...requestLine({ name, type: action, quantity, price }),
+      account: account(),
+    });
   }
 }
 
 function submitBasket(doing, holdSeconds) {
   if (![...byId("basket").querySelectorAll("input")].every((input) => input.reportValidity())) return;
-  submit(doing, "/baskets", { lines: [...basket.values()].map(requestLine), account: account(), hold_seconds: holdSeconds });
+  submit(doing, "/baskets", {
+    lines: [...basket.values()].map(requestLine),
+    account: account(),
+    hold_seconds: holdSeconds,
+  });
 }
 
 // Shows a dialog, and calls `send` if the user submits it with its first button.
@@ -279,12 +304,14 @@ function askForStockChange({ name, price, on_hand: onHand, open, version }) {
       ...(newPrice.value && { price: newPrice.valueAsNumber }),
       ...(isOpen.checked !== open && { open: isOpen.checked }),
     };
-    if (Object.keys(changes).length > 0) submit(`changing ${name}`, "/admin/stocks", { action: "set", name, ...changes }, headers);
+    if (Object.keys(changes).length > 0)
+      submit(`changing ${name}`, "/admin/stocks", { action: "set", name, ...changes }, headers);
   });
 }
 
 function askForHoldChange({ id, lines }) {
-  const field = ({ name, quantity }) => html`<label>${name}<input type="number" required min="0" value="${quantity}"></label>`;
+  const field = ({ name, quantity }) =>
+    html`<label>${name}<input type="number" required min="0" value="${quantity}"></label>`;
   byId("change-lines").replaceChildren();
   show(byId("change-lines"), html`${lines.map(field)}`);
   const minutes = Object.assign(byId("change-minutes"), { value: "" });
@@ -293,7 +320,10 @@ function askForHoldChange({ id, lines }) {
     // Added units cost at most what the line does.
     const wanted = lines.map((line, index) => requestLine({ ...line, quantity: inputs[index].valueAsNumber }));
     const seconds = minutes.value ? minutes.valueAsNumber * 60 : undefined;
-    submit(`changing basket ${id}`, `/baskets/${id}/change`, { lines: wanted.filter(({ quantity }) => quantity > 0), hold_seconds: seconds });
+    submit(`changing basket ${id}`, `/baskets/${id}/change`, {
+      lines: wanted.filter(({ quantity }) => quantity > 0),
+      hold_seconds: seconds,
+    });
   });
 }
 
@@ -303,7 +333,11 @@ function handleClick(event) {
   // The second half of a double click could hit a new price, or a row that has moved up.
   if (!action || (clicks > 1 && !["add", "next", "previous"].includes(action))) return;
   const [list, key] = [lists[target.closest("section").id], target.closest("tr")?.dataset.key];
-  if (["buy", "sell", "add"].includes(action)) chooseStock(action, stocks.items.find(({ name }) => name === key));
+  if (["buy", "sell", "add"].includes(action))
+    chooseStock(
+      action,
+      stocks.items.find(({ name }) => name === key),
+    );
   if (action === "manage") askForStockChange(stocks.items.find(({ name }) => name === key));
   if (action === "change") askForHoldChange(holds.items.find(({ id }) => String(id) === key));
   if (action === "history") {
@@ -328,7 +362,8 @@ function handleInput({ target }) {
   if (target.id === "search") stocks.turnTo([], TYPING_PAUSE_MS);
   if (target.id === "account") {
     // The buttons of the previous account's rows must not stay under the new name.
-    for (const list of [holds, positions, orders]) Object.assign(list, { items: undefined }).turnTo([], TYPING_PAUSE_MS);
+    for (const list of [holds, positions, orders])
+      Object.assign(list, { items: undefined }).turnTo([], TYPING_PAUSE_MS);
     render();
   }
   const line = basket.get(target.closest("tr")?.dataset.key);
@@ -351,9 +386,15 @@ function showDecision(sent, data, error, path) {
   }
   if (error) {
     const isMarked = error.lines && ordered.length > 0 && basket.size > 0;
-    showResult(isMarked ? "the basket was rejected, and nothing has changed; check the marked lines" : error.message, true);
+    showResult(
+      isMarked ? "the basket was rejected, and nothing has changed; check the marked lines" : error.message,
+      true,
+    );
   } else if ("shortfall" in data) {
-    showResult(`changed ${data.name}${data.shortfall > 0 ? `; ${grouped(data.shortfall)} more are held than exist` : ""}`, data.shortfall > 0);
+    showResult(
+      `changed ${data.name}${data.shortfall > 0 ? `; ${grouped(data.shortfall)} more are held than exist` : ""}`,
+      data.shortfall > 0,
+    );
   } else if (data.lines) {
     showResult(`basket ${data.id} ${data.state}: total ${total(data.lines)}`, false);
     // The oldest holds come first, so a new one can be on a later page.

@@ -134,7 +134,9 @@ let selected;
 async function showEntry(wanted) {
   selected = wanted;
   wanted.isLoading = true;
-  const text = await request(wanted.href).then((response) => response.text()).catch(() => "");
+  const text = await request(wanted.href)
+    .then((response) => response.text())
+    .catch(() => "");
   wanted.isLoading = false;
   if (selected !== wanted) return;
   const page = new DOMParser().parseFromString(text, "text/html");
@@ -142,7 +144,8 @@ async function showEntry(wanted) {
   const term = article?.dataset.term;
   wanted.term ??= term;
   wanted.isCommitted = article?.hasAttribute("data-committed");
-  if (term && term !== wanted.term) article.append(`This has overwritten the entry of term ${wanted.term} that you selected.`);
+  if (term && term !== wanted.term)
+    article.append(`This has overwritten the entry of term ${wanted.term} that you selected.`);
   show(byId("entry"), { markup: article?.outerHTML ?? "Cannot load this entry." });
 }
 
@@ -170,7 +173,9 @@ const STEP_MS = 3000;
 let replay;
 let player;
 
-const stepsOf = (key) => [...document.querySelectorAll(key ? `.failover[data-key="${key}"] .step` : "div.failover .step")];
+const stepsOf = (key) => [
+  ...document.querySelectorAll(key ? `.failover[data-key="${key}"] .step` : "div.failover .step"),
+];
 
 // This runs after each update of the list too, which removes what is set here.
 function showReplay() {
@@ -189,7 +194,10 @@ function showReplay() {
   byId("cluster-view").classList.toggle("replaying", Boolean(step));
   byId("replay").hidden = !step;
   const frame = step?.nextElementSibling;
-  show(byId("replay-caption"), html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`);
+  show(
+    byId("replay-caption"),
+    html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`,
+  );
   if (!step) return;
   // A newer failover may have folded this one.
   step.closest("details")?.setAttribute("open", "");
@@ -260,7 +268,9 @@ async function toggleTrading() {
   result.textContent = "";
   if (!control.checked) return;
   const { data, error } = await call("/stocks?limit=1000");
-  const stock = data?.find(({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account);
+  const stock = data?.find(
+    ({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account,
+  );
   clearInterval(trader);
   if (!stock) {
     control.checked = false;
@@ -303,7 +313,12 @@ async function control(verb, name) {
   const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
   diagram.ariaDisabled = null;
   // The page shows the steps of an election itself.
-  output.textContent = error ? error.message : data.output.split("\n").filter((line) => !/^ *\d+ ms /.test(line)).join("; ");
+  output.textContent = error
+    ? error.message
+    : data.output
+        .split("\n")
+        .filter((line) => !/^ *\d+ ms /.test(line))
+        .join("; ");
 }
 
 function handleClick(event) {
@@ -341,7 +356,8 @@ if (byId("part-state")) {
   byId("sign-in").addEventListener("submit", (event) => {
     event.preventDefault();
     if (!isSecureContext && !byId("token-over-http").checked) {
-      byId("sign-in-error").textContent = `${location.host} would get the token unencrypted; use https, or allow it above`;
+      byId("sign-in-error").textContent =
+        `${location.host} would get the token unencrypted; use https, or allow it above`;
       return;
     }
     // The reload leaves nothing on the page that an earlier token could see.
