@@ -14,7 +14,7 @@ ARG PACKAGE_FLAGS=
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \
     --mount=type=cache,target=/src/target \
-    scripts/build/package $PACKAGE_FLAGS && cp -r target/package /packages
+    bash scripts/build/package $PACKAGE_FLAGS && cp -r target/package /packages
 
 # For users without Docker: docker build --target packages --output packages .
 FROM scratch AS packages

@@ -9,7 +9,13 @@ set +o noclobber +o noglob +o allexport
 # Relative paths in arguments start here.
 caller_folder=$PWD
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-cd "$root"
+cd "$root" || exit
+
+# Some source archives lose the execute bits. Restore them, so that only the user's first command needs 'bash' in front.
+if [ -f scripts/build/rocksdb ] && [ ! -x scripts/build/rocksdb ]; then
+  find .ci deploy examples scripts tests/e2e -type f \( ! -name '*.*' -o -name '*.sh' \) \
+    -exec grep -q '^#!/' {} \; -exec chmod +x {} + 2>/dev/null || :
+fi
 
 # Makes a path from an argument absolute.
 from_caller() {
@@ -55,7 +61,89 @@ take_no_arguments() {
   esac
 }
 
-processors() { nproc 2>/dev/null || getconf _NPROCESSORS_ONLN; }
+# The scripts send requests only to their own clusters, which a proxy in http_proxy cannot reach.
+curl() { command curl --noproxy '*' "$@"; }
+
+# Tests point these at a made-up machine.
+proc=/proc
+cgroups=/sys/fs/cgroup
+
+# Usage: cgroup_directories CONTROLLER. Prints where the limits of this process can be: its cgroup and all ancestors, for
+# both cgroup versions. Inside a container, nproc and /proc/meminfo describe the host, and only these tell the truth.
+cgroup_directories() {
+  [ -r "$proc/self/cgroup" ] || return 0
+  local controllers path mount
+  while IFS=: read -r _ controllers path; do
+    case ,$controllers, in
+      ,,) mount=$cgroups ;;
+      *,"$1",*) mount=$cgroups/$1 ;;
+      *) continue ;;
+    esac
+    while [ -n "$path" ]; do
+      echo "$mount$path"
+      path=${path%/*}
+    done
+    echo "$mount"
+  done <"$proc/self/cgroup"
+}
+
+# Prints the smallest of the numbers on standard input, but at least 1.
+tightest_limit() { sort -n | awk 'NR == 1 { print ($1 < 1 ? 1 : $1) }'; }
+
+# Prints how many processors this process may keep busy.
+processors() {
+  local directory
+  {
+    nproc 2>/dev/null || getconf _NPROCESSORS_ONLN
+    cgroup_directories cpu | while read -r directory; do
+      { cat "$directory"/cpu.{max,cfs_quota_us,cfs_period_us} 2>/dev/null || :; } | tr '\n' ' ' |
+        awk '/^[0-9]/ { quota = $1; period = $2; print int((quota + period - 1) / period) }'
+    done
+  } | tightest_limit
+}
+
+# Usage: fit_in_memory JOBS MIB_EACH. Prints JOBS, or fewer if that many would run out of memory.
+fit_in_memory() {
+  local directory
+  {
+    echo "$1"
+    [ ! -r "$proc/meminfo" ] || awk -v each="$2" '/^MemAvailable/ { printf "%d\n", $2 / 1024 / each }' "$proc/meminfo"
+    cgroup_directories memory | while read -r directory; do
+      cat "$directory"/memory.{max,high,limit_in_bytes} 2>/dev/null || :
+    done | awk -v each="$2" '/^[0-9]/ { printf "%.0f\n", int($1 / 1048576 / each) }'
+  } | tightest_limit
+}
+
+# Usage: build_jobs MIB_EACH. Prints how many compilers may run at once: as many as Cargo would start, if they fit in memory.
+build_jobs() {
+  local config=${CARGO_HOME:-${HOME:-}/.cargo}/config.toml wanted=${CARGO_BUILD_JOBS:-}
+  # Stable Cargo cannot print its settings.
+  if [ -z "$wanted" ] && [ -r "$config" ]; then
+    wanted=$(sed -nE 's/^[[:space:]]*(build\.)?jobs[[:space:]]*=[[:space:]]*(-?[0-9]+).*/\2/p' "$config")
+  fi
+  [[ ${wanted:=default} =~ ^(default|-?[1-9][0-9]*)$ ]] || fail "CARGO_BUILD_JOBS must be a number other than 0, not '$wanted'"
+  case $wanted in
+    default) wanted=$(processors) ;;
+    -*) wanted=$(($(processors) + wanted)) ;;
+  esac
+  fit_in_memory "$wanted" "$1"
+}
+
+# What to allow for each of several jobs that run at once, in MiB.
+rustc_mib=1000
+test_mib=250
+
+# Hardened hosts mount /tmp with noexec, but doctests and end-to-end tests execute what they write there.
+use_executable_tmpdir() {
+  local probe
+  probe=$(mktemp) || fail "cannot create a temporary file; set TMPDIR to a writable directory"
+  chmod +x "$probe"
+  if [ ! -x "$probe" ]; then
+    export TMPDIR=$CARGO_TARGET_DIR/tmp
+    mkdir -p "$TMPDIR"
+  fi
+  rm "$probe"
+}
 
 # On macOS, these programs exist even without the command line tools, and then fail.
 have_compilers() { ${CC:-cc} --version >/dev/null 2>&1 && ${CXX:-c++} --version >/dev/null 2>&1; }
@@ -114,13 +202,13 @@ install_advice() {
 
 # Checks what a build and the scripts need. Installs it as root on Debian, and otherwise says what is missing.
 install_missing() {
-  local packages=() missing=
-  have_compilers || { packages+=(build-essential); missing+=", compilers for C and C++"; }
-  have_libclang || { packages+=(libclang-dev); missing+=", libclang (or its folder in LIBCLANG_PATH)"; }
-  command -v curl >/dev/null || { packages+=(curl); missing+=", curl"; }
+  local absent=() missing=
+  have_compilers || { absent+=(build-essential); missing+=", compilers for C and C++"; }
+  have_libclang || { absent+=(libclang-dev); missing+=", libclang (or its folder in LIBCLANG_PATH)"; }
+  type -P curl >/dev/null || { absent+=(curl); missing+=", curl"; }
   if [ -n "$missing" ]; then
     command -v apt-get >/dev/null || fail "missing software: ${missing#, }; $(install_advice)"
-    install_packages "${packages[@]}"
+    install_packages "${absent[@]}"
   fi
   if ! command -v cargo >/dev/null && [ -x "$HOME/.cargo/bin/cargo" ]; then
     PATH="$HOME/.cargo/bin:$PATH"
@@ -129,6 +217,7 @@ install_missing() {
 }
 
 have_browser() { type -P chromium >/dev/null && type -P chromedriver >/dev/null; }
+# shellcheck disable=SC2034 # for the other scripts
 browser_packages=(chromium chromium-driver fonts-dejavu-core)
 
 # For scripts that start a new cluster: removes the caller's settings for another one.
@@ -139,12 +228,14 @@ forget_settings() {
 
 programs=(bazaar bazaar-catalog bazaar-frontend bazaar-order-raft)
 # The Rust client and the crates that it needs, each after its dependencies.
+# shellcheck disable=SC2034 # for the other scripts
 published_crates=(bazaar-shop bazaar-protocol stock-bazaar)
 
 # Runs a cargo command. Choose targets with arguments such as --bin.
 cargo_release() {
   # 'set -e' has no effect here if the caller handles errors.
-  local settings=() rocksdb
+  local settings=() rocksdb jobs
+  jobs=$(build_jobs $rustc_mib) || return
   if [ "${profile[0]}" = --release ]; then
     scripts/build/rocksdb || return
   else
@@ -153,17 +244,19 @@ cargo_release() {
     if [ -n "$rocksdb" ]; then settings=(ROCKSDB_LIB_DIR="$rocksdb" ROCKSDB_STATIC=1); else settings=(ROCKSDB_COMPILE=1); fi
   fi
   # shellcheck disable=SC2086 # 'nextest run' is two words
-  env ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
+  env CARGO_BUILD_JOBS="$jobs" ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
 
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
 run_tests() {
+  local threads
+  # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
+  # idle clusters take the time that the busy ones need.
+  threads=${RUST_TEST_THREADS:-$(fit_in_memory $(($(processors) * 2)) $test_mib)}
   if cargo nextest --version >/dev/null 2>&1; then
-    # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
-    # idle clusters take the time that the busy ones need.
-    cargo_release 'nextest run' --no-fail-fast --test-threads $(($(processors) * 2)) "$@"
+    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} cargo_release 'nextest run' --no-fail-fast "$@"
   else
-    cargo_release test --no-fail-fast "$@"
+    RUST_TEST_THREADS=$threads cargo_release test --no-fail-fast "$@"
   fi
 }
 
@@ -194,6 +287,19 @@ link_into() {
   [ "$2" -ef "$1/${2##*/}" ] || { mkdir -p "$1" && ln -sf "$2" "$1/"; }
 }
 
+# Usage: newest_symbol_version PREFIX DIRECTORY. Prints what our binaries there need of a library, such as GLIBC_2.34.
+newest_symbol_version() { (cd "$2" && objdump -p "${programs[@]}") | grep -o "$1_[0-9][0-9.]*" | sort -V | tail -n 1; }
+
+# Usage: check_minimum_system DIRECTORY. Fails if our binaries there need newer libraries than the guide says a release does.
+check_minimum_system() {
+  local prefix stated needed guide=docs/guides/deploy.md
+  for prefix in GLIBC GLIBCXX; do
+    stated=$(grep -om 1 "${prefix}_[0-9.]*[0-9]" $guide) || fail "$guide states no version of $prefix"
+    needed=$(newest_symbol_version $prefix "$1")
+    printf '%s\n' "$needed" "$stated" | sort -CV || fail "the binaries need $needed, but $guide says that $stated is enough"
+  done
+}
+
 # Whether tests can make network namespaces and packet rules.
 # The root of a container often lacks these rights.
 can_inject_faults() {
@@ -206,12 +312,15 @@ build_for_tests() {
   export BAZAAR_TEST_PROGRAMS=$bin
 }
 
+# Prints the ports of config/cluster.toml, each once.
+default_ports() { grep -o '127\.0\.0\.1:[0-9]*' config/cluster.toml | cut -d: -f2 | awk '!seen[$0]++'; }
+
 # Prints a sed program that moves the ports of config/cluster.toml to those from FIRST on.
 moved_ports() {
   local to=$1 port second=()
-  for port in $(grep -o '127\.0\.0\.1:[0-9]*' config/cluster.toml | cut -d: -f2 | awk '!seen[$0]++'); do
+  for port in $(default_ports); do
     # In two steps, because a new port may be the old one of a later line.
-    echo "s/127\.0\.0\.1:$port\([^0-9]\)/127.0.0.1:<$port>\1/g"
+    printf '%s\n' "s/127\.0\.0\.1:$port\([^0-9]\)/127.0.0.1:<$port>\1/g"
     second+=("s/127\.0\.0\.1:<$port>/127.0.0.1:$to/g")
     to=$((to + 1))
   done

@@ -17,6 +17,11 @@ fn bash(lines: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Result<S
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// For tests that execute what they write. The system's temporary directory may be mounted with noexec.
+fn executable_directory() -> Result<TempDir> {
+    Ok(TempDir::new_in(env!("CARGO_TARGET_TMPDIR"))?)
+}
+
 #[test]
 fn own_config_assigns_consecutive_ports_even_if_they_overlap_the_defaults() -> Result<()> {
     let folder = TempDir::new()?;
@@ -44,7 +49,7 @@ fn forget_settings_removes_all_bazaar_variables() -> Result<()> {
 
 #[test]
 fn the_cluster_script_finds_its_checkout_and_programs_from_any_folder() -> Result<()> {
-    let target = TempDir::new()?;
+    let target = executable_directory()?;
     // A stand-in for the program that prints how it was called.
     let lines = r#"
         forget_settings
@@ -77,5 +82,52 @@ fn without_apt_the_scripts_accept_libclang_and_name_what_is_missing() -> Result<
         ! (CXX=missing install_missing) 2>&1"#;
     let error = bash(lines, &[&folder.path().to_string_lossy()], &[])?;
     ensure!(error.contains("missing software: compilers for C and C++; install it with: sudo dnf "), "{error}");
+    Ok(())
+}
+
+#[test]
+fn the_first_script_restores_the_execute_bits_that_an_archive_has_lost() -> Result<()> {
+    let copy = executable_directory()?;
+    let lines = r#"
+        cp -R scripts deploy "$1"
+        cd "$1"
+        find . -type f -exec chmod a-x {} +
+        bash scripts/test --help
+        scripts/build/rocksdb --help
+        test -x scripts/cluster -a -x deploy/compose/restore -a ! -x scripts/README.md"#;
+    bash(lines, &[&copy.path().to_string_lossy()], &[]).map(drop)
+}
+
+#[test]
+fn a_build_respects_the_tightest_limit_on_jobs_processors_and_memory() -> Result<()> {
+    // A host with 16 processors and 64 GiB. The process is in the cgroup /a/b, and each job needs 2 GiB.
+    let host = r#"
+        cd "$1"
+        proc=$PWD cgroups=$PWD CARGO_HOME=$PWD
+        unset CARGO_BUILD_JOBS
+        nproc() { echo 16; }
+        mkdir -p self a/b memory cpu
+        echo 'MemAvailable: 67108864 kB' >meminfo
+        printf '%s\n' 0::/a/b 1:memory:/a/b 2:cpu,cpuacct:/a/b >self/cgroup"#;
+    for (limit, expected) in [
+        ("echo max >a/b/memory.max; echo max 100000 >a/b/cpu.max", 16),
+        ("echo 9223372036854771712 >memory/memory.limit_in_bytes; echo -1 >cpu/cpu.cfs_quota_us", 16),
+        ("rm -r meminfo self", 16),
+        ("echo 'MemAvailable: 7000000 kB' >meminfo", 3),
+        ("echo $((4 << 30)) >a/memory.max; echo $((8 << 30)) >a/b/memory.max", 2),
+        ("echo $((1 << 30)) >a/b/memory.high", 1),
+        ("echo $((6 << 30)) >memory/memory.limit_in_bytes", 3),
+        ("echo 250000 100000 >cpu.max", 3),
+        ("echo 50000 >cpu/cpu.cfs_quota_us; echo 100000 >cpu/cpu.cfs_period_us", 1),
+        ("CARGO_BUILD_JOBS=1", 1),
+        ("CARGO_BUILD_JOBS=-2", 14),
+        ("CARGO_BUILD_JOBS=default", 16),
+        ("CARGO_BUILD_JOBS=8; echo $((4 << 30)) >memory.max", 2),
+        (r"printf '[build]\njobs = 3\n' >config.toml", 3),
+    ] {
+        let directory = TempDir::new()?;
+        let jobs = bash(&format!("{host}\n{limit}\nbuild_jobs 2048"), &[&directory.path().to_string_lossy()], &[])?;
+        ensure!(jobs.trim() == expected.to_string(), "expected {expected} jobs after '{limit}', got {jobs}");
+    }
     Ok(())
 }

@@ -178,7 +178,8 @@ async fn playground() -> (TempDir, Bazaar) {
 
 /// A playground with a fake `bazaar` that prints its arguments.
 pub(crate) fn playground_options() -> (TempDir, Options) {
-    let folder = tempfile::tempdir().unwrap();
+    // The system's temporary directory may be mounted with noexec.
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let script = folder.path().join("bazaar");
     let prints = "#!/bin/sh\necho \"$1 $2 $3\"\n[ \"$3\" != 3 ] || { echo gone >&2; exit 1; }\n";
     // A command for replica 2 waits for a file.

@@ -1,10 +1,6 @@
 //! Runs the `sh` blocks of a document as they are written. The cluster gets free ports, and the longer timeouts of tests.
 
-use std::{
-    fs,
-    os::unix::fs::{PermissionsExt, symlink},
-    process::Command,
-};
+use std::{fs, os::unix::fs::symlink, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
 use regex::{Captures, Regex};
@@ -60,9 +56,6 @@ impl Checkout {
         fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
         symlink(binary("bazaar").parent().context("the program is in no folder")?, path("target/release"))?;
         symlink(project().join("scripts/cluster"), path("scripts/cluster"))?;
-        // A test must not start the tests again.
-        fs::write(path("scripts/test"), "#!/bin/sh\nexit 0\n")?;
-        fs::set_permissions(path("scripts/test"), fs::Permissions::from_mode(0o755))?;
         // The programs are built already.
         let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
         let done = "install_missing() { :; }; build() { :; }\n";
@@ -89,7 +82,9 @@ impl Checkout {
     /// Runs commands in one shell, in which each must succeed. Returns their output.
     pub fn run(&self, commands: &str) -> Result<String> {
         let mut shell = Command::new("bash");
-        shell.args(["-euxo", "pipefail", "-c", &self.with_own_ports(commands)?]).current_dir(self.folder.path());
+        // A test must not start the tests again.
+        let commands = format!("scripts/test() {{ :; }}\n{}", self.with_own_ports(commands)?);
+        shell.args(["-euxo", "pipefail", "-c", &commands]).current_dir(self.folder.path());
         shell.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", self.folder.path());
         // In place of a reader who presses Enter.
         shell.env("BAZAAR_TOUR_YES", "true");
