@@ -20,39 +20,36 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       # The checkout belongs to the runner's user, and the steps run as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: cargo install cargo-nextest --locked --version 0.9.143
       - run: .ci/run
-  # The README's two commands, as an ordinary user, on the other platforms.
-  platforms:
-    strategy:
-      fail-fast: false
-      matrix:
-        runner: [macos-latest, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
+  # The README's two commands, as an ordinary user, on the other architecture that we ship.
+  arm64:
+    runs-on: ubuntu-24.04-arm
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: rustup default 1.95
-      - if: runner.os == 'Linux'
-        run: sudo apt-get update && sudo apt-get install --yes libclang-dev
-      # On macOS, /bin/bash has version 3.2.
-      - run: /bin/bash scripts/cluster start
-      - run: /bin/bash scripts/cluster stop
-      - run: /bin/bash scripts/test
+      - run: sudo apt-get update && sudo apt-get install --yes libclang-dev
+      - run: scripts/cluster start
+      - run: scripts/cluster stop
+      - run: scripts/test
   # Every change builds and tries all that a release would publish.
   clients:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: rustup default 1.95
       - run: sudo apt-get update && sudo apt-get install --yes libclang-dev
       - run: scripts/build/release clients "$RUNNER_TEMP/release"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with: { name: release-clients, path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }
   programs:
     strategy:
@@ -62,7 +59,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
       - run: scripts/build/release programs "$RUNNER_TEMP/release"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with: { name: "release-${{ matrix.runner }}", path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }

@@ -61,7 +61,6 @@ fn the_shipped_rocksdb_has_the_files_and_flags_of_its_crate_and_is_fully_optimiz
 const CHECKOUT: &str = r#"
 (cd "$project" && cp -r --parents scripts Cargo.toml compose.yaml client/python/pyproject.toml client/typescript/*.json "$OLDPWD")
 sed -i 's#^  image: .*/#  image: #' compose.yaml
-unset CARGO_REGISTRY_TOKEN PYPI_TOKEN NPM_TOKEN REGISTRY_USER REGISTRY_TOKEN
 mkdir tools
 printf '#!/bin/sh\nif [ $1 = api ]; then [ ! -e offline ] && touch released && cut -d" " -f3 released; else echo "$@" >released; fi\n' >tools/gh
 chmod +x tools/gh
@@ -112,19 +111,7 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         sed -i.right 's#^  image: #&registry.example/#' compose.yaml
         echo '  pull_policy: never' >>compose.yaml
         refuses 'would never pull' publish files
-        sed -i /pull_policy/d compose.yaml
-        refuses 'set REGISTRY_USER' publish files
         mv compose.yaml.right compose.yaml
-        sed -i 's/^repository = .*/repository = ""/' Cargo.toml
-        CARGO_REGISTRY_TOKEN=token refuses "need the repository's address" publish files
-        git init --quiet
-        git add Cargo.toml
-        git -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test
-        refuses 'not that of the tag' publish files
-        git tag --no-sign v9.0.0-rc.1
-        echo >>Cargo.toml
-        refuses 'not that of the tag' publish files
-        git checkout Cargo.toml
         [ ! -s released ]
 
         scripts/build/release publish files
@@ -132,4 +119,42 @@ fn a_release_is_published_whole_and_only_once() -> Result<()> {
         (cd files && sha256sum --check SHA256SUMS && [ $(wc -l <SHA256SUMS) = 11 ] && ! grep '~' SHA256SUMS)
         refuses 'released already' publish files"#
     ))
+}
+
+#[test]
+fn a_registry_gets_only_the_tagged_code_under_a_complete_name() -> Result<()> {
+    shell(&format!(
+        r#"{CHECKOUT}
+        printf '#!/bin/sh\necho "$@" >>uploads; [ $1 = publish ]\n' | install /dev/stdin tools/cargo
+        refuses 'names no registry' upload-image .
+        sed -i 's/^repository = .*/repository = ""/' Cargo.toml
+        refuses "need the repository's address" upload-crates
+        sed -i 's,^repository = .*,repository = "https://example.com/bazaar",' Cargo.toml
+        git init --quiet
+        git add Cargo.toml
+        git -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test
+        refuses 'not that of the tag' upload-crates
+        git tag --no-sign $tag
+        echo >>Cargo.toml
+        refuses 'not that of the tag' upload-crates
+        [ ! -e uploads ]
+        git checkout Cargo.toml
+        scripts/build/release upload-crates
+        [ $(grep -c ^publish uploads) = 3 ]"#
+    ))
+}
+
+#[test]
+fn binaries_that_need_newer_libraries_than_the_guide_states_are_refused() -> Result<()> {
+    shell(
+        r#"built=$programs
+        cp -r "$project/scripts" .
+        . scripts/lib.sh
+        mkdir -p docs/guides
+        check() { echo "$@" >docs/guides/deploy.md; (check_minimum_system "$built") 2>&1 && echo accepted || :; }
+        c=$(newest_symbol_version GLIBC "$built") cxx=$(newest_symbol_version GLIBCXX "$built")
+        check $c $cxx | grep accepted
+        check GLIBC_2.9 $cxx | grep "need $c"
+        check $c GLIBCXX_3.4.9 | grep "need $cxx""#,
+    )
 }
