@@ -1,7 +1,9 @@
 #!/bin/bash
 # Stands in for ssh, scp, sudo, apt and systemctl in machines.rs, under their names. Machine N has a network namespace,
 # and its own /etc, /var/lib and home directory in $MACHINES/N.
+# shellcheck disable=SC2029,SC2046,SC2086,SC2091 # it runs command lines from unit files and from its arguments
 set -euo pipefail
+: "${MACHINES:?}"
 
 # Runs a command line on the machine whose address or name ends in N.
 enter() {

@@ -39,6 +39,7 @@ read_hosts() {
 }
 
 # These three act on the host with the number $id.
+# shellcheck disable=SC2029 # the arguments are a command line for the host
 as_user() { ssh "${names[id]}" "$@"; }
 as_root() { ssh -t "${names[id]}" sudo "$@"; }
 copy() {

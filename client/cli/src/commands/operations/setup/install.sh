@@ -1,5 +1,6 @@
 #!/bin/sh
 # Installs this bundle into /etc/bazaar and starts its services. Written by 'bazaar setup'. Safe to run again.
+# shellcheck disable=SC2086 # POSIX sh has no arrays, so lists are split into words
 set -eu
 id='@ID@'
 catalog='@CATALOG@'
