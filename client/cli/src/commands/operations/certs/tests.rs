@@ -81,8 +81,8 @@ fn a_failed_renewal_changes_nothing_and_links_stay_links() {
     std::os::unix::fs::symlink(&elsewhere, &key).unwrap();
     let renewed = || renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path()));
     let before = std::fs::read(&elsewhere).unwrap();
-    // Makes the last file fail.
-    let blocked = certs.join("monitor.pem.new");
+    // Makes the last file fail. The error names its real path, and the temporary directory may be behind a symlink.
+    let blocked = certs.canonicalize().unwrap().join("monitor.pem.new");
     std::fs::create_dir(&blocked).unwrap();
     assert_eq!(renewed().unwrap_err().to_string(), format!("cannot create {}", blocked.display()));
     assert_eq!(std::fs::read(&elsewhere).unwrap(), before);
