@@ -134,15 +134,17 @@ rustc_mib=1000
 test_mib=250
 
 # Hardened hosts mount /tmp with noexec, but doctests and end-to-end tests execute what they write there.
+# The target directory comes last, because some tests switch to a user who may have no access to the checkout.
 use_executable_tmpdir() {
-  local probe
-  probe=$(mktemp) || fail "cannot create a temporary file; set TMPDIR to a writable directory"
-  chmod +x "$probe"
-  if [ ! -x "$probe" ]; then
-    export TMPDIR=$CARGO_TARGET_DIR/tmp
-    mkdir -p "$TMPDIR"
-  fi
-  rm "$probe"
+  local directory probe
+  mkdir -p "$CARGO_TARGET_DIR/tmp"
+  for directory in "$(from_caller "${TMPDIR:-/tmp}")" /var/tmp "$CARGO_TARGET_DIR/tmp"; do
+    probe=$(mktemp "$directory/probe.XXXXXX" 2>/dev/null) || continue
+    chmod +x "$probe"
+    if [ -x "$probe" ]; then export TMPDIR=$directory; rm "$probe"; return; fi
+    rm "$probe"
+  done
+  fail "found no temporary directory that allows execution; set TMPDIR to one"
 }
 
 # On macOS, these programs exist even without the command line tools, and then fail.
@@ -249,16 +251,17 @@ cargo_release() {
 
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
 run_tests() {
-  local threads
-  # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
-  # idle clusters take the time that the busy ones need.
-  threads=${RUST_TEST_THREADS:-$(fit_in_memory $(($(processors) * 2)) $test_mib)}
   if cargo nextest --version >/dev/null 2>&1; then
-    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} cargo_release 'nextest run' --no-fail-fast "$@"
+    # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
+    # idle clusters take the time that the busy ones need.
+    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(test_threads 2)} cargo_release 'nextest run' --no-fail-fast "$@"
   else
-    RUST_TEST_THREADS=$threads cargo_release test --no-fail-fast "$@"
+    RUST_TEST_THREADS=$(test_threads 1) cargo_release test --no-fail-fast "$@"
   fi
 }
+
+# Usage: test_threads PER_PROCESSOR. Prints how many tests to run at once.
+test_threads() { echo "${RUST_TEST_THREADS:-$(fit_in_memory $(($(processors) * $1)) $test_mib)}"; }
 
 # Builds the four programs, and the given binaries. Waits for another build to finish.
 build() {
