@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
+    ports::Ports,
     process::{Process, program, send_signal},
     wait_until,
 };
@@ -37,8 +38,12 @@ impl Browser {
     pub(crate) async fn open(folder: &Path) -> Result<Self> {
         let browser = program("chromium").context("chromium not found (Debian: chromium)")?;
         let driver_path = program("chromedriver").context("chromedriver not found (Debian: chromium-driver)")?;
-        let driver = Process::start(&driver_path.to_string_lossy(), ["--port=0"], &folder.join("chromedriver.log"))?;
-        let port = wait_until("chromedriver prints its port", || async { port(&driver.output()) }).await?;
+        // With --port=0, chromedriver does not tell its port if loopback has no IPv6 address, as in many containers.
+        let ports = Ports::take()?;
+        let port = ports.get(0);
+        let log = folder.join("chromedriver.log");
+        let driver = Process::start(&driver_path.to_string_lossy(), [format!("--port={port}")], &log)?;
+        wait_until("chromedriver listens", || async { driver.output().find("started successfully") }).await?;
         let url = format!("http://127.0.0.1:{port}");
         let profile = folder.join("chromium");
         let mut builder = ClientBuilder::new(HttpConnector::new());
@@ -179,12 +184,6 @@ fn processes_with(path: &Path) -> Vec<u32> {
     ids.filter(has_it).collect()
 }
 
-/// Parses `ChromeDriver was started successfully on port 4711.`
-fn port(output: &str) -> Option<u16> {
-    let (_, rest) = output.split_once("successfully on port ")?;
-    rest.split_once('.')?.0.parse().ok()
-}
-
 fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     let profile = format!("--user-data-dir={}", profile.display());
     // The sandbox does not work for root, nor in most containers. The browser only opens our own page.
@@ -227,11 +226,5 @@ mod tests {
         let texts = ["", "TQ==", "TWE=", "TWFu", "TWFueQ=="].map(|text| decode_base64(text).unwrap());
         assert_eq!(texts, [&b""[..], b"M", b"Ma", b"Man", b"Many"]);
         assert!(decode_base64("T*").is_err());
-    }
-
-    #[test]
-    fn the_driver_names_its_port() {
-        assert_eq!(port("...\nChromeDriver was started successfully on port 4711.\n"), Some(4_711));
-        assert_eq!(port("Starting ChromeDriver 150.0 on port 0\n"), None);
     }
 }
