@@ -245,8 +245,10 @@ cargo_release() {
     rocksdb=$(scripts/build/rocksdb --optimized) || return
     if [ -n "$rocksdb" ]; then settings=(ROCKSDB_LIB_DIR="$rocksdb" ROCKSDB_STATIC=1); else settings=(ROCKSDB_COMPILE=1); fi
   fi
+  # Otherwise leave it to Cargo, which knows more places for a limit than build_jobs does.
+  if [ "$jobs" -lt "$(processors)" ] || [ -n "${CARGO_BUILD_JOBS:-}" ]; then settings+=(CARGO_BUILD_JOBS="$jobs"); fi
   # shellcheck disable=SC2086 # 'nextest run' is two words
-  env CARGO_BUILD_JOBS="$jobs" ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
+  env ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
 
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
