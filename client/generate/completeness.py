@@ -41,6 +41,8 @@ for path in json.load(sys.stdin)["paths"].values():
         assert list(asynchronous) == list(signature), f"{method} differs between the two clients"
         parameters = operation.get("parameters", [])
         options = {RENAMED.get(it["name"], it["name"]) for it in parameters if it["in"] != "path"}
+        # get_readiness always sets this one; only load balancers leave it out.
+        options.discard("trading")
         missing = (options | {"timeout"}) - set(signature)
         assert not missing, f"{method} lacks {missing}"
         has_body = "requestBody" in operation and "EmptyBody" not in json.dumps(operation["requestBody"])

@@ -64,9 +64,9 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 6
           readinessProbe:
-            # Not /readyz: it fails on all frontends at once when the leader or the catalog is missing. The service would
-            # have no pod left, although trades work without the catalog and frontends tell clients when to retry.
-            httpGet: { path: /livez, port: public }
+            # Takes a pod out of the service while it is cut off from the leader, but not while the whole cluster is down.
+            # It must never be the liveness probe, because a restart does not heal a partition.
+            httpGet: { path: /readyz, port: public }
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:

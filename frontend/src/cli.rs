@@ -146,6 +146,7 @@ fn configured(args: &Args) -> Result<ClusterConfig> {
     part.ui = args.ui.unwrap_or(part.ui);
     part.idle_timeout_ms = args.idle_timeout_ms.unwrap_or(part.idle_timeout_ms);
     part.trade_deadline_ms = args.trade_deadline_ms.unwrap_or(part.trade_deadline_ms);
+    config.check()?;
     Ok(config)
 }
 

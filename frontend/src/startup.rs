@@ -126,7 +126,6 @@ pub async fn run(
         lookups,
         catalog,
         gateway,
-        replicas: http::ReplicaLinks::new(tls.caller(), &config),
         streams: Arc::clone(&streams),
         auth,
         timings: Timings::new(),
@@ -141,7 +140,7 @@ pub async fn run(
     let limits = HttpLimits { connections_max: INTERNAL_CONNECTIONS_MAX, ..HttpLimits::default() };
     let public_limits = HttpLimits {
         connections_max: connections_max(&config),
-        header_read_timeout: Duration::from_millis(config.frontend.idle_timeout_ms.max(1)),
+        header_read_timeout: Duration::from_millis(config.frontend.idle_timeout_ms),
         write_stall_max: options.write_stall_max,
         shutdown_grace: SHUTDOWN_GRACE,
         ..limits

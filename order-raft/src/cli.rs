@@ -17,7 +17,10 @@ use bazaar_server::{
 use clap::Parser;
 
 use crate::{
-    backup::{recover::recover, restore::restore},
+    backup::{
+        recover::recover,
+        restore::{digest_at, restore},
+    },
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, has_lost_marker},
         log_store::stopped,
@@ -76,6 +79,8 @@ enum Job {
     Restore { config: PathBuf, backup: PathBuf, data: PathBuf },
     /// For `bazaar recover`.
     Recover { config: PathBuf, data: PathBuf, directories: Vec<PathBuf> },
+    /// For both, to compare the new cluster with the old one.
+    Digest { data: PathBuf, number: u64 },
 }
 
 impl Job {
@@ -88,6 +93,7 @@ impl Job {
             Self::Recover { config, data, directories } => {
                 serde_json::to_string(&recover(&directories, &data, &read_cluster_config(&config)?)?)
             }
+            Self::Digest { data, number } => serde_json::to_string(&digest_at(&data, number)?),
             Self::Restore { config, backup, data } => {
                 serde_json::to_string(&restore(&backup, &data, &read_cluster_config(&config)?)?)
             }

@@ -237,6 +237,8 @@ impl Frontends {
             };
             let round_trip = link.round_trip().unwrap_or_default();
             let mut status = budget.status(link.round_trip(), now);
+            // The fault may be at either end of the link, so the text names this one too.
+            status.problem = status.problem.map(|problem| format!("{problem} (reported by the catalog)"));
             if !link.is_open() {
                 status = HolderStatus { round_trip_micros: None, problem: Some("not connected to the catalog".into()) };
             } else if round_trip > self.leases.ttl() / ROUND_TRIP_TTL_DIVISOR

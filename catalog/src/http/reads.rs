@@ -18,7 +18,7 @@ use bazaar_server::{
     ApiFailure, JsonResponse, Query,
     http::extract::add_cluster_header,
     offload,
-    openapi::{Ready, TEXT},
+    openapi::{Ready, ReadyQuery, TEXT},
 };
 use bazaar_shop::{Cents, Rejection, Stock, StockName};
 use serde::{Deserialize, Serialize};
@@ -147,6 +147,7 @@ pub(super) async fn list(
 /// Readiness probe
 #[utoipa::path(
     get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
+    params(ReadyQuery),
     responses((
         status = 200, description = "Lookups get current values, and the initial stocks are listed.",
         body = inline(Ready), content_type = TEXT, example = "ready\n",
@@ -157,7 +158,14 @@ pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'
     if let Some(problem) = app.replicas.directory().lasting_problem() {
         return Err(ApiFailure::new(ErrorKind::NoLeader, problem));
     }
-    app.catalog.read().serving(app.catalog.clock.now()).check()?;
+    let serving = app.catalog.read().serving(app.catalog.clock.now());
+    serving.check().map_err(|mut error| {
+        // A slow leader can be the cause, so the status must not point only at the catalog.
+        if let Some((leader, _)) = app.replicas.directory().leader() {
+            error.message = format!("waiting for the leader, replica {leader}: {}", error.message);
+        }
+        error
+    })?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));
     }

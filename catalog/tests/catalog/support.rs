@@ -332,9 +332,10 @@ impl Cluster {
                 "[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n"
             )
         };
-        let leases = format!("[leases]\nttl_ms = {ttl_ms}\nrenew_ms = 50\n");
-        let text = leases + &replica(3, &*leader.address);
-        Self { leader, config: ClusterConfig::parse(&text).unwrap(), stocks: STOCKS.into() }
+        let mut config = ClusterConfig::parse(&replica(3, &*leader.address)).unwrap();
+        config.leases.ttl_ms = ttl_ms;
+        config.leases.renew_ms = 50;
+        Self { leader, config, stocks: STOCKS.into() }
     }
 
     pub(crate) async fn catalog(&self, data: &Path) -> RunningCatalog {

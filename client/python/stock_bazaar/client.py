@@ -282,9 +282,9 @@ class Bazaar:
     def get_leader(self, *, timeout: float | None = None) -> types.Leader:
         return cast(types.Leader, self._data(Request("/leader", timeout=timeout)))
 
-    def get_readiness(self, *, replica: int | None = None, timeout: float | None = None) -> None:
-        """Returns as soon as a frontend takes trades, or reaches this replica."""
-        self._transport.send(Request("/readyz", {"replica": replica}, timeout=timeout, accept="text/plain"))
+    def get_readiness(self, *, timeout: float | None = None) -> None:
+        """Returns as soon as a frontend takes trades."""
+        self._transport.send(Request("/readyz", {"trading": "true"}, timeout=timeout, accept="text/plain"))
 
     def get_liveness(self, *, timeout: float | None = None) -> None:
         """Returns as soon as a frontend runs."""

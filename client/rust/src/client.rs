@@ -236,7 +236,7 @@ impl Bazaar {
 
     /// Succeeds if the frontend at `url` quickly reports that it is ready.
     async fn probe(&self, url: &str) -> Result<(), Failure> {
-        let request = (self.frontends.transport)(Method::GET, format!("{url}/readyz")).await;
+        let request = (self.frontends.transport)(Method::GET, format!("{url}/readyz?trading=true")).await;
         send(request.timeout(PROBE_TIMEOUT)).await.map(drop)
     }
 

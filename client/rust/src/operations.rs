@@ -257,9 +257,9 @@ impl Bazaar {
         self.get("/leader").await
     }
 
-    /// Returns as soon as a frontend takes trades, or reaches the replica with this id.
-    pub async fn get_readiness(&self, replica: Option<u64>) -> Result<(), Error> {
-        self.read(&with_query("/readyz", [parameter("replica", replica)]), |_| Ok(())).await
+    /// Returns as soon as a frontend takes trades.
+    pub async fn get_readiness(&self) -> Result<(), Error> {
+        self.read("/readyz?trading=true", |_| Ok(())).await
     }
 
     /// Returns as soon as a frontend runs.

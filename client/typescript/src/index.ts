@@ -58,7 +58,6 @@ export interface AllOptions<Cursor> {
   madeBy?: string;
   /** A time, such as `"2026-03-01T09:30:00Z"`. */
   since?: string;
-  replica?: number;
 }
 
 type Name = keyof AllOptions<never>;
@@ -249,9 +248,9 @@ export class Bazaar {
     return this.#data(request("/leader", options));
   }
 
-  /** Returns as soon as a frontend takes trades, or reaches this replica. */
-  async getReadiness(options?: Options<"replica">): Promise<void> {
-    await this.#transport.send({ ...request("/readyz", options, "replica"), accept: "text/plain" });
+  /** Returns as soon as a frontend takes trades. */
+  async getReadiness(options?: Options): Promise<void> {
+    await this.#transport.send({ ...request("/readyz", options), query: { trading: "true" }, accept: "text/plain" });
   }
 
   /** Returns as soon as a frontend runs. */

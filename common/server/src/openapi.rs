@@ -75,6 +75,16 @@ pub struct ClusterHeader(
     pub String,
 );
 
+/// The query of a readiness probe. All servers accept it, so that a client need not know which kind it asks.
+#[derive(serde::Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ReadyQuery {
+    /// Makes a frontend fail also while the whole cluster accepts no trades. For scripts that wait for the cluster, never
+    /// for a load balancer.
+    #[serde(default)]
+    pub trading: bool,
+}
+
 /// The response to a readiness probe.
 #[derive(ToSchema)]
 #[schema(pattern = "^ready\n$")]

@@ -92,7 +92,7 @@ type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 #[derive(Clone)]
 pub(crate) struct Gateway {
     inboxes: Inboxes,
-    replicas: Arc<Replicas>,
+    pub(crate) replicas: Arc<Replicas>,
     /// Bounds the queue. A request holds one place for each of its trades, or for each order that its read can return.
     places: Pool,
     outages: SharedOutages,

@@ -83,7 +83,6 @@ use bazaar_shop::StockName;
 use serde::Serialize;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-pub(crate) use self::probes::ReplicaLinks;
 use crate::{
     gateway::Gateway,
     lookup::{Lookups, catalog_client::CatalogClient},
@@ -106,7 +105,6 @@ pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) catalog: CatalogClient,
     pub(crate) gateway: Gateway,
-    pub(crate) replicas: ReplicaLinks,
     pub(crate) streams: Arc<Streams>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,

@@ -1,7 +1,6 @@
 //! `GET /leader` and `GET /readyz`.
 
 use std::{
-    collections::BTreeMap,
     ops::Bound,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -9,31 +8,28 @@ use std::{
 
 use axum::{extract::State, http::StatusCode, response::Response};
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
+    ErrorKind,
     api::{Data, LeaderView},
-    config::ClusterConfig,
     query::StocksFrom,
 };
 use bazaar_server::{
-    ApiFailure, Caller, Query, RequestId,
-    openapi::{Ready, TEXT},
+    ApiFailure, Query, RequestId,
+    openapi::{Ready, ReadyQuery, TEXT},
 };
-use serde::{Deserialize, de::IgnoredAny};
-use tokio::sync::Mutex;
-use utoipa::IntoParams;
 
 use super::{App, LEADER_ERRORS, Timer, json};
 use crate::lookup::fallback;
 
-/// How long `/readyz` waits for a leader before it fails, in a frontend that has been ready before. A busy leader can
-/// miss a health check, and load balancers would then drop all frontends at once. The wait is shorter than their usual
-/// timeout of one second.
+/// How long `/readyz?trading=true` waits for a leader before it fails, in a frontend that has been ready before. A busy
+/// leader can miss a health check.
 const LEADER_PATIENCE: Duration = Duration::from_millis(500);
 /// How long a new frontend waits for the catalog before it is ready without one.
 const CATALOG_PATIENCE: Duration = Duration::from_secs(3);
-/// The time limit for testing whether a replica is reachable. It is enough for a new connection, which takes three
-/// round trips.
-const LINK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new frontend waits for a leader before it joins the load balancer without one.
+const START_PATIENCE: Duration = Duration::from_secs(10);
+/// A frontend stays in the load balancer for this long after it has lost the leader. By then a failover is over, or the
+/// followers and the catalog have noticed the loss too, and no longer suggest that other frontends can trade.
+const LEADERLESS_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Show the leader
 #[utoipa::path(
@@ -52,66 +48,26 @@ pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiF
     Ok(json(StatusCode::OK, &Data { data: view }))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct ReadyQuery {
-    /// Check only that this frontend reaches the replica with this id.
-    #[param(value_type = Option<u64>)]
-    replica: Option<ReplicaId>,
-}
-
-/// Tests the link to a replica for `GET /readyz?replica=`.
-pub(crate) struct ReplicaLinks {
-    caller: Caller,
-    /// The URL of each replica's health. It is locked during a call, so that clients cannot flood the replica.
-    urls: BTreeMap<ReplicaId, Mutex<String>>,
-}
-
-impl ReplicaLinks {
-    /// Prepares the URL of `/health` for each replica in the configuration.
-    pub(crate) fn new(caller: Caller, config: &ClusterConfig) -> Self {
-        let urls = config
-            .replicas
-            .iter()
-            .map(|replica| (replica.id, Mutex::new(caller.url(&replica.service, "/health"))))
-            .collect();
-        Self { caller, urls }
-    }
-
-    /// Fails unless the replica `id` answers a request for its health.
-    async fn check(&self, id: ReplicaId) -> Result<(), ApiFailure> {
-        let Some(url) = self.urls.get(&id) else {
-            return Err(ApiFailure::new(
-                ErrorKind::NotFound,
-                format!("replica {id} is not in the configuration of this frontend"),
-            ));
-        };
-        match self.caller.get_json::<IgnoredAny>(&url.lock().await, LINK_TIMEOUT).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ApiFailure::new(ErrorKind::NoQuorum, format!("this frontend cannot reach replica {id}"))),
-        }
-    }
-}
-
-/// Check whether the service is ready
-// Ready if there is a leader for trades, which also serves lookups while the catalog cannot. Only a new frontend waits
-// for the catalog, so that its cache works from the first request on.
+/// Check whether this frontend should get requests
+///
+/// It fails while this frontend is starting, or is cut off from a leader that others may reach. It succeeds during an
+/// outage of the whole cluster, because no other frontend would do better.
 #[utoipa::path(
     get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
     params(ReadyQuery),
     responses((
-        status = 200, description = "Trades and lookups work.", body = inline(Ready), content_type = TEXT,
+        status = 200, description = "It is ready.", body = inline(Ready), content_type = TEXT,
         example = "ready\n",
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::NotFound, ErrorKind::CatalogUnavailable]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::CatalogUnavailable]))),
 )]
 pub(crate) async fn readyz(
     State(app): State<Arc<App>>,
     Query(query): Query<ReadyQuery>,
     id: RequestId,
 ) -> Result<&'static str, ApiFailure> {
-    if let Some(id) = query.replica {
-        return app.replicas.check(id).await.map(|()| "ready\n");
+    if !query.trading && !is_starting(&app) {
+        return check_not_cut_off(&app, &id).await.map(|()| "ready\n");
     }
     let started = Instant::now();
     let LeaderView { leader, ready, .. } = loop {
@@ -122,7 +78,7 @@ pub(crate) async fn readyz(
             Err(error) => return Err(error.into()),
         }
     };
-    if !ready {
+    if query.trading && !ready {
         let text = format!("replica {leader} leads, but no quorum stores new trades, or has space for them");
         return Err(ApiFailure::new(ErrorKind::NoQuorum, text));
     }
@@ -131,6 +87,31 @@ pub(crate) async fn readyz(
         app.was_ready.store(true, Ordering::Relaxed);
     }
     Ok("ready\n")
+}
+
+/// Whether this frontend is new, and still waits for a leader and the catalog, so that its cache works from the first
+/// request on. An outage must not keep it out of the load balancer for long, unless there is no cluster at all.
+fn is_starting(app: &App) -> bool {
+    let directory = app.gateway.replicas.directory();
+    let has_lost_leader = directory.cluster().is_some() && directory.leader().is_none();
+    let has_waited = app.started.elapsed() > START_PATIENCE && directory.lasting_problem().is_none();
+    !(app.was_ready.load(Ordering::Relaxed) || has_lost_leader || has_waited)
+}
+
+/// Fails if this frontend has no leader, unless it sees evidence that no other frontend has one either.
+async fn check_not_cut_off(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
+    let replicas = &app.gateway.replicas;
+    if replicas.leaderless_for().is_none_or(|time| time < LEADERLESS_PATIENCE) {
+        return Ok(());
+    }
+    let (catalog, frontends) = tokio::join!(app.catalog.check_ready(id), app.catalog.connected_frontends(id));
+    let directory = replicas.directory();
+    // The catalog is ready only under a lease from a working leader.
+    let others_have_leader = catalog.is_ok() || !directory.unreachable_leader().is_empty();
+    // Silent replicas may be dead, or may be trading on the other side of a partition. If the catalog hears another
+    // frontend and no leader, this host is at least not cut off alone.
+    let is_outage = !others_have_leader && (directory.rules_out_a_leader() || frontends > 1);
+    if is_outage || directory.leader().is_some() { Ok(()) } else { Err(directory.why_no_leader().into()) }
 }
 
 /// Checks that a newly started frontend can answer lookups. Normally the catalog must be ready, and must have answered

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use axum::http::{HeaderMap, HeaderValue};
 use bazaar_protocol::{
     Address, ApiError, ErrorKind,
-    api::{ErrorBody, headers, stock_list::StockPage},
+    api::{Data, ErrorBody, headers, leases::FrontendStatus, stock_list::StockPage},
     config::ReadConsistency,
     internal::{Fetch, Reading},
     limits::INTERNAL_BODY_BYTES_MAX,
@@ -161,6 +161,13 @@ impl CatalogClient {
     pub(crate) async fn check_ready(&self, id: &RequestId) -> Result<(), ApiError> {
         let ready = timeout(READY_TIMEOUT, self.get("/readyz", id)).await;
         ready.map_err(|_| unavailable(&CallError::Timeout))?.map(drop)
+    }
+
+    /// How many frontends have an open link to the catalog; 0 if it does not respond.
+    pub(crate) async fn connected_frontends(&self, id: &RequestId) -> usize {
+        let Ok(Ok((_, body))) = timeout(READY_TIMEOUT, self.get("/frontends", id)).await else { return 0 };
+        let Ok(Data::<Vec<FrontendStatus>> { data }) = serde_json::from_slice(&body) else { return 0 };
+        data.iter().filter(|frontend| frontend.link.round_trip_micros.is_some()).count()
     }
 
     /// Sends a `GET` to the catalog, and returns the headers and the body of a successful response. There is no limit

@@ -120,7 +120,7 @@ async fn without_a_leader_a_trade_fails_at_its_deadline() {
     answer.assert_error(503, "no_leader", NO_LEADER);
     assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
-    let not_ready = || async { Some(bazaar.get("/readyz").await).filter(|ready| ready.status == 503) };
+    let not_ready = || async { Some(bazaar.get("/readyz?trading=true").await).filter(|ready| ready.status == 503) };
     assert_eq!(
         bazaar_test_support::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(),
         "no_leader"

@@ -31,7 +31,7 @@ use crate::{
     },
     snapshot_dir::SnapshotDir,
     state_machine::{
-        snapshot::bootstrap_from,
+        snapshot::{bootstrap_from, current_generation},
         store::{Faults, LastApplied, StateDb},
     },
 };
@@ -57,6 +57,12 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
         .with_context(|| format!("cannot restore the backup {shown}"))?;
     check_content(&unpacked, &verified.manifest).with_context(|| format!("cannot restore the backup {shown}"))?;
     draft.create_cluster(verified.manifest.cluster_id, config)
+}
+
+/// The digest over the orders 1 to `number` in a restored replica's data directory. Changes no file.
+pub fn digest_at(data: &Path, number: u64) -> Result<String> {
+    let db = StateDb::open_read_only(&current_generation(&data.join("state"))?)?;
+    Ok(db.digest_at(number)?.with_context(|| format!("{} has no order {number}", data.display()))?.to_string())
 }
 
 /// Checks that the files match the manifest, including the digest over all orders.

@@ -59,6 +59,8 @@ impl Release {
     /// Shortens a new leader's wait for the leases of earlier leaders (R4), because a quorum has reported that none of
     /// those from before `term` lasts beyond `end`. Returns whether the wait has become shorter.
     pub fn earlier_leases_end(&mut self, term: u64, end: MonotonicTime) -> bool {
+        // All processes have the same TTL, so the wait from `lead` is always enough. A later `end` is only a looser bound,
+        // for example from a replica that has restarted and assumes the worst.
         let is_sooner = self.term == Some(term) && end < self.predecessors_until;
         if is_sooner {
             self.predecessors_until = end;

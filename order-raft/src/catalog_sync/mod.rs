@@ -5,7 +5,7 @@
 //! report each change as done, but then all trading would stop while the catalog is down.
 //!
 //! *Leases* solve this. The catalog may answer lookups only while it holds a lease from the leader, which lasts at most
-//! one *TTL* (`leases.ttl_ms`) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
+//! one *TTL* (a second) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
 //! to allow its responses. Either the catalog reports the entry as *exposed*, which means that no cache has older
 //! values, or the leader waits until the catalog's lease has ended. An *announcement* lets the caches drop the old
 //! values early, so that the leader need not wait for the exposure.

@@ -24,7 +24,7 @@ use bazaar_server::{
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         probes::liveness,
     },
-    openapi::{self, KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
+    openapi::{self, KeyHeader, Ready, ReadyQuery, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
     security::tls::Identity,
 };
 use bazaar_shop::Operation;
@@ -105,6 +105,7 @@ async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
 /// Whether this replica leads and can commit, or keeps up with the leader
 #[utoipa::path(
     get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
+    params(ReadyQuery),
     responses((
         status = 200, description = "It is ready.", body = inline(Ready), content_type = TEXT, example = "ready\n",
     )),

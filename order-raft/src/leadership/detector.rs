@@ -210,7 +210,13 @@ impl Detector {
         // `rank` is the number of voters with a higher id. Each of them gets its chance before this replica.
         let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
         let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
-        self.first_election_at.is_none() && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
+        // On a narrow link, a large append can take longer than its leader goes on sending heartbeats. A successor would
+        // have to begin the same transfer again.
+        let received_at = report.current_leader.and_then(|leader| self.peers.get(leader).state().partly_received_at());
+        let is_receiving = received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max);
+        !is_receiving
+            && self.first_election_at.is_none()
+            && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
     }
 
     /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.

@@ -6,15 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_protocol::config::HEALTH_CHECK_INTERVAL_MS_MAX;
 use parking_lot::Mutex;
 
 use super::roster::Roster;
 use crate::raft::types::RaftId;
 
-/// A leader that no frontend has contacted for so many health check intervals may hand over.
-const MISSED_CHECKS: u32 = 4;
-/// The leader waits at least this long, even if frontends check it more often.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// A leader that no frontend has contacted for this long may hand over.
+const SILENCE_MIN: Duration = Duration::from_millis(2 * HEALTH_CHECK_INTERVAL_MS_MAX);
 /// The wait before a handover doubles with each handover, up to this limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// After this time without a handover, the wait returns to its minimum.
@@ -28,7 +27,6 @@ const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 #[derive(Debug)]
 pub struct Frontends {
     pub roster: Roster,
-    silence_min: Duration,
     state: Mutex<Reachability>,
 }
 
@@ -55,18 +53,16 @@ struct Avoidance {
 }
 
 impl Frontends {
-    /// Starts as if a frontend had just been heard. `check_interval` is the interval at which frontends check the
-    /// leader.
-    pub fn new(check_interval: Duration) -> Self {
-        let silence_min = SILENCE_MIN.max(check_interval * MISSED_CHECKS);
+    /// Starts as if a frontend had just been heard.
+    pub(crate) fn new() -> Self {
         let state = Reachability {
             heard: Instant::now(),
-            silence: silence_min,
+            silence: SILENCE_MIN,
             last_handover: None,
             offer: None,
             unreachable: BTreeMap::new(),
         };
-        Self { roster: Roster::new(Instant::now()), silence_min, state: Mutex::new(state) }
+        Self { roster: Roster::new(Instant::now()), state: Mutex::new(state) }
     }
 
     /// Records that a frontend contacted this replica.
@@ -95,7 +91,7 @@ impl Frontends {
         // replica. It is used once, because an old offer says nothing about the network now.
         let offer = state.offer.take()?;
         if state.last_handover.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
-            state.silence = self.silence_min;
+            state.silence = SILENCE_MIN;
         }
         // If a frontend has reached this leader recently, do not hand over. A transfer could cut off that frontend in
         // order to help another one.
@@ -105,7 +101,7 @@ impl Frontends {
         // Hand over, and double the silence that the next handover requires.
         state.heard = now;
         state.last_handover = Some(now);
-        state.silence = (state.silence * 2).min(SILENCE_MAX.max(self.silence_min));
+        state.silence = (state.silence * 2).min(SILENCE_MAX);
         Some(offer)
     }
 
@@ -135,7 +131,6 @@ mod tests {
     use super::*;
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
-    const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
     /// The time at which no frontend has been heard for so long. A handover starts the silence over.
     fn silent_for(frontends: &Frontends, seconds: u64) -> Instant {
@@ -149,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_leader_hands_over_only_if_no_frontend_reaches_it_and_one_reaches_another_replica() {
-        let frontends = Frontends::new(CHECK_INTERVAL);
+        let frontends = Frontends::new();
         assert_eq!(frontends.successor(silent_for(&frontends, 60)), None, "nobody offered");
         assert!(!accepts_offer_after(&frontends, 1), "a frontend reached it a second ago");
         assert_eq!(frontends.successor(silent_for(&frontends, 60)), None, "an offer is used once");
@@ -159,15 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_frontends_rarely_check_waits_for_several_checks() {
-        let frontends = Frontends::new(Duration::from_secs(5));
-        assert!(!accepts_offer_after(&frontends, 19));
-        assert!(accepts_offer_after(&frontends, 21));
-    }
-
-    #[test]
     fn replicas_that_keep_handing_over_to_each_other_do_so_less_and_less_often() {
-        let frontends = Frontends::new(CHECK_INTERVAL);
+        let frontends = Frontends::new();
         assert!(accepts_offer_after(&frontends, 3));
         frontends.reset();
         assert!(!accepts_offer_after(&frontends, 3), "another replica led in the meantime");
@@ -178,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_frontends_cannot_reach_is_avoided_for_longer_each_time() {
-        let frontends = Frontends::new(CHECK_INTERVAL);
+        let frontends = Frontends::new();
         let start = Instant::now();
         assert!(!frontends.is_avoided(SECOND, start));
         frontends.note_unreachable(SECOND, start);

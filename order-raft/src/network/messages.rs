@@ -115,6 +115,10 @@ pub struct PeerStatus {
     pub quorum_round_trip: Option<Duration>,
     /// How long the sender's disk needs for a sync.
     pub sync_time: Duration,
+    /// The time since the sender's disk last completed a sync. Unlike `sync_time`, this shows a disk that hangs right now.
+    pub unsynced_for: Duration,
+    /// The sender's term, if it leads and has committed an entry of that term.
+    pub leads_term: Option<u64>,
     /// The leader that the sender no longer hears; `None` if the sender has not lost its leader.
     pub lost_leader: Option<LostLeader>,
 }

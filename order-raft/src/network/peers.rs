@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_protocol::config::{ClusterConfig, LeaseConfig};
+use bazaar_protocol::config::{ClusterConfig, LeaseConfig, RaftTuning};
 use bazaar_server::{CallError, Clock, link::LinkSender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -54,12 +54,16 @@ pub struct Peers {
     pub(crate) quorum_round_trip: Mutex<Option<Duration>>,
     /// How long the disk of this replica needs for a sync.
     pub(crate) sync_time: Mutex<Duration>,
+    /// The time since that disk last completed a sync.
+    pub(crate) unsynced_for: Mutex<Duration>,
     /// How long a quorum needs for a sync: the time of the slowest disk in the fastest quorum, and at least that of
     /// this replica's disk.
     pub(crate) quorum_sync_time: Mutex<Duration>,
     /// When this replica last took part in an election, or got an append from any leader. [`Self::reset_silence`] does
     /// not change this time, because repeated pauses of this process would otherwise prevent all elections.
     pub(crate) progress_at: Mutex<Option<Instant>>,
+    /// This replica's term, if it leads and has committed an entry of that term.
+    pub(crate) leads_term: Mutex<Option<u64>>,
     /// The leader that this replica no longer hears, if any. Each change is sent to the peers at once.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
@@ -100,12 +104,14 @@ impl Peers {
             short_lease: Mutex::default(),
             quorum_round_trip: Mutex::default(),
             sync_time: Mutex::default(),
+            unsynced_for: Mutex::default(),
             quorum_sync_time: Mutex::default(),
             progress_at: Mutex::default(),
+            leads_term: Mutex::default(),
             lost_leader: watch::Sender::new(None),
             leases: config.leases,
             leader_silence_max: Duration::from_millis(config.raft.leader_silence_ms),
-            heartbeat_interval: Duration::from_millis(config.raft.heartbeat_ms),
+            heartbeat_interval: Duration::from_millis(RaftTuning::HEARTBEAT_MS),
         })
     }
 
@@ -232,8 +238,12 @@ impl PeerState {
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
         // On a narrow link, one append can take minutes, and it crowds out the heartbeats. So the arrival of a part of
         // a message counts too.
-        let receiving_at = self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
-        self.heard_at.max(receiving_at)
+        self.heard_at.max(self.partly_received_at())
+    }
+
+    /// When a part of a large append last arrived from the peer.
+    pub(crate) fn partly_received_at(&self) -> Option<Instant> {
+        self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at)
     }
 
     /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.

@@ -209,6 +209,8 @@ impl<P: RaftPeer> Server<P> {
             room: *self.condition.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             sync_time: *self.peers.sync_time.lock(),
+            unsynced_for: *self.peers.unsynced_for.lock(),
+            leads_term: *self.peers.leads_term.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }
     }

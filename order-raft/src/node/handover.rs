@@ -13,7 +13,10 @@ use parking_lot::Mutex;
 use super::Node;
 use crate::{
     network::messages::{LinkKind, ToPeer},
-    raft::types::{RaftId, RaftMetrics},
+    raft::{
+        status::established_leader,
+        types::{RaftId, RaftMetrics},
+    },
 };
 
 /// A follower that lacks more log entries than this cannot take over.
@@ -83,6 +86,10 @@ impl Node {
         let mut first_error = None;
         for (_, _, to) in ranked.into_iter().rev().take(2) {
             let Err(error) = self.hand_over_to(to, why).await else { return Ok(()) };
+            // Here any successor will do.
+            if self.leader_after(report.current_term, &self.raft_metrics()).is_some_and(|id| id != self.raft_id) {
+                return Ok(());
+            }
             first_error.get_or_insert(error);
             if !self.raft_metrics().state.is_leader() {
                 break;
@@ -109,7 +116,7 @@ impl Node {
 
     /// Compares two times for a sync. A difference below the election timeout does not count.
     fn is_far_slower(&self, time: Duration, other: Duration) -> bool {
-        time > 2 * other + Duration::from_millis(self.config.raft.election_min_ms)
+        time > 2 * other + Duration::from_millis(self.config.raft.election_timeout_ms)
     }
 
     /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
@@ -157,7 +164,7 @@ impl Node {
     /// accepting requests, let the voter catch up, and tell it to start an election. `why` is the reason for the event
     /// log.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
-        let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
+        let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {} {why}", to.replica));
         let report = self.raft_metrics();
         let term = report.current_term;
         // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
@@ -196,31 +203,41 @@ impl Node {
         }
         // Wait for the next leader's first commit. A stopping replica closes its databases next, which would slow that
         // commit down.
-        let settled = |report: &RaftMetrics| {
-            let committed = report.local_committed.is_some_and(|id| id.leader_id.term == report.current_term);
-            let is_replaced = report.current_leader.is_some_and(|leader| leader != self.raft_id);
-            committed && (is_replaced || (report.state.is_leader() && report.current_term > term))
-        };
-        if !self.wait_until(take_over_limit, settled).await {
-            return Err(failed("did not take over in time"));
+        self.wait_until(take_over_limit, |report| self.leader_after(term, report).is_some()).await;
+        match self.leader_after(term, &self.raft_metrics()) {
+            Some(leader) if leader == to => Ok(()),
+            Some(leader) => Err(failed(&format!("did not take over; replica {} was elected instead", leader.replica))),
+            None => Err(failed("has not taken over yet, and the election goes on; check with: bazaar members list")),
         }
-        if self.raft_metrics().state.is_leader() {
-            return Err(failed("did not take over; the old leader was elected again"));
-        }
-        Ok(())
     }
 
-    /// Waits until the condition `holds` is true of Raft's metrics, and then returns true. Returns false if `limit`
+    /// The replica that is known to lead a term after `term`, and to have committed in it.
+    fn leader_after(&self, term: u64, report: &RaftMetrics) -> Option<RaftId> {
+        let own_view = established_leader(report).map(|leader| (report.current_term, leader));
+        // Raft's view changes only after this replica has synced the new vote. A slow disk is a common reason for a
+        // transfer, so also listen to what the peers say about themselves.
+        let claims = self.others().filter_map(|id| Some((self.peers.get(id).status()?.leads_term?, id)));
+        let (newest, leader) = claims.chain(own_view).max()?;
+        (newest > term).then_some(leader)
+    }
+
+    /// Waits until the condition `holds` is true of Raft's metrics and the peers' status. Returns false if `limit`
     /// passes first, or if Raft stops.
     async fn wait_until(&self, limit: Duration, holds: impl Fn(&RaftMetrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let waiting = async {
-            while !holds(&metrics.borrow_watched().clone()) {
-                if metrics.changed().await.is_err() {
-                    return false;
+            loop {
+                let peer_changed = self.peers.changed.notified();
+                if holds(&self.raft_metrics()) {
+                    return true;
+                }
+                tokio::select! {
+                    () = peer_changed => {}
+                    changed = metrics.changed() => if changed.is_err() {
+                        return false;
+                    },
                 }
             }
-            true
         };
         tokio::time::timeout(limit, waiting).await.unwrap_or(false)
     }

@@ -38,7 +38,10 @@ impl Node {
             cluster_version: self.state.cluster_version(),
             program_version: version::NEWEST,
             catalog: Some(if status.role == Role::Leader {
-                self.catalog.status()
+                // The fault may be at either end of the link, so the text names this one too.
+                let mut link = self.catalog.status();
+                link.problem = link.problem.map(|problem| format!("{problem} (reported by replica {})", self.id()));
+                link
             } else {
                 self.catalog.status_as_follower()
             }),
@@ -152,7 +155,7 @@ impl Node {
         }
         let report = self.raft_metrics();
         // A request for a vote must return within the shortest election timeout, with time left to store the vote.
-        let round_trip_max = Duration::from_millis(self.config.raft.election_min_ms) * 4 / 5;
+        let round_trip_max = Duration::from_millis(self.config.raft.election_timeout_ms) * 4 / 5;
         for voter in report.membership_config.voter_ids() {
             if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
                 let other = voter.replica;
@@ -160,8 +163,7 @@ impl Node {
                 let enough = (millis * 2).next_multiple_of(100);
                 let problem = format!(
                     "the round trip from replica {own} to replica {other} takes {millis} ms, too long for an election; \
-                     unless the link is congested, set raft.election_min_ms = {enough} and raft.election_max_ms = {}",
-                    enough * 2
+                     unless the link is congested, set raft.election_timeout_ms = {enough}"
                 );
                 add(other, problem);
             }

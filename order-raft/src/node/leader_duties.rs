@@ -146,7 +146,7 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
     let Some((own, (theirs, to))) = own.zip(best) else { return };
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
-        if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms) {
+        if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms()) {
             // This leader is so far from a quorum that trades hardly flow. So skip the checks of a planned handover,
             // which protect running trades but take several round trips.
             return node.resign_for(to, &why).await;
@@ -165,7 +165,10 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
     let mut followers = node.followers.lock();
     let caught_up = followers.update_progress(report.last_log_index.unwrap_or(0), &matched, Instant::now());
     let members = report.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != report.id);
-    let answers: Vec<(RaftId, bool)> = members.map(|id| (id, node.answered_recently(report, id))).collect();
+    // A leader that sends no heartbeats gets no replies, and can judge a follower only by its link.
+    let answers =
+        |id| node.answered_recently(report, id) || (!node.sends_heartbeats() && node.peers.get(id).status().is_some());
+    let answers: Vec<(RaftId, bool)> = members.map(|id| (id, answers(id))).collect();
     let contacts = followers.update_contacts(&answers, Instant::now());
     drop(followers);
     for contact in contacts {

@@ -1,7 +1,7 @@
 //! Shortens the pause that leases cause after a failure.
 //!
 //! The leader grants the catalog a lease, during which the catalog and the caches answer lookups by themselves. After a
-//! failure, responses to trades may have to wait until that lease has ended. The configured TTL is the upper bound for
+//! failure, responses to trades may have to wait until that lease has ended. The TTL is the upper bound for
 //! the wait, and the two functions here usually make it shorter. The loop in [`super::peer_links`] calls them on the
 //! leader. `docs/internals/leases.md` has the rules.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Node;
 use crate::{membership::quorum_value, raft::types::StoredMembership};
 
-/// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
+/// The share of the TTL for which a leader grants leases when its quorum is close.
 const NEARBY_TTL_PERCENT: u32 = 70;
 
 /// A new leader must wait until the leases of earlier leaders have ended (lease rule R4). Each follower reports when

@@ -95,15 +95,18 @@ impl Node {
     }
 
     /// Describes the problem if a member has lacked a log entry for longer than [`STALL_MAX`], or does not answer
-    /// heartbeats. Only the leader knows this, so other replicas return `None`.
+    /// heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends, because the
+    /// leader cannot tell which one is at fault.
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
         if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
             let refusal = self.peers.refusal(member);
-            refusal.or_else(|| Some(format!("replica {} has not stored what the leader sent it", member.replica)))
+            refusal.or_else(|| {
+                Some(format!("replica {} has not stored what replica {} sent it", member.replica, self.id()))
+            })
         } else if followers.is_silent(member) && !self.answered_recently(report, member) {
-            Some(format!("replica {} does not answer the leader in time", member.replica))
+            Some(format!("replica {} gets no timely response from replica {}", self.id(), member.replica))
         } else {
             None
         }

@@ -53,6 +53,7 @@ mod capacity;
 mod divergence;
 mod handover;
 mod health;
+mod heartbeats;
 mod indexer;
 mod leader_duties;
 mod lease_times;
@@ -312,7 +313,7 @@ impl Node {
         // trip ago. A follower also replies only after its pending disk syncs, and its next reply takes as long.
         let round_trip = self.peers.quorum_round_trip.lock().unwrap_or_default();
         let delay_ms = (round_trip + 3 * *self.peers.quorum_sync_time.lock()).as_millis() as u64;
-        status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(delay_ms), Instant::now())?;
+        status.admit(self.config.raft.quorum_ack_age_max_ms().saturating_add(delay_ms), Instant::now())?;
         if let Some(expected) = self.expected_cluster() {
             let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_ADVICE}");
             return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));

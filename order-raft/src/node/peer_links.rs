@@ -18,12 +18,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Node,
+    heartbeats::Heartbeats,
     lease_times::{shorten_leases, shorten_wait},
 };
 use crate::{
-    membership::{is_quorum, quorum_value},
+    membership::quorum_value,
     network::PeerNetwork,
-    raft::types::{RaftId, StoredMembership},
+    raft::{
+        status::established_leader,
+        types::{RaftId, StoredMembership},
+    },
 };
 
 /// The loop runs whenever a link or a peer's status changes, and at least this often.
@@ -36,6 +40,7 @@ const CLOCK_WARNING_SECONDS: u64 = 5;
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
     // The links stay open while this list holds them. Replacing the list closes the links to former members.
     let mut _connections = Vec::new();
+    let mut heartbeats = Heartbeats::default();
     let mut ticks = ticks(ROUND_EVERY);
     loop {
         // Subscribe before the work, or a change during this round would be missed.
@@ -52,12 +57,14 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         let own_sync = node.log.sync_time();
         let sync = |id| if id == node.raft_id { Some(own_sync) } else { Some(node.peers.get(id).status()?.sync_time) };
         *node.peers.sync_time.lock() = own_sync;
+        *node.peers.unsynced_for.lock() = node.log.unsynced_for();
         *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
-        // Switch Raft's heartbeats off while no quorum is reachable, so that the followers can elect another leader.
+        let report = node.raft_metrics();
+        *node.peers.leads_term.lock() = (established_leader(&report) == Some(report.id)).then_some(report.current_term);
         // Setting the switch wakes Raft, so set it only when it changes.
-        let has_quorum = reaches_quorum(&node, &members);
-        if node.raft.runtime_config().is_heartbeat_enabled() != has_quorum {
-            node.raft.runtime_config().heartbeat(has_quorum);
+        let are_due = heartbeats.are_due(&node, &report);
+        if node.sends_heartbeats() != are_due {
+            node.raft.runtime_config().heartbeat(are_due);
         }
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);
@@ -70,18 +77,6 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
             _ = ticks.tick() => {}
         }
     }
-}
-
-/// Whether the links of this replica work for a quorum. A leader sends heartbeats only while they do.
-///
-/// A follower that hears its leader votes for nobody else. So among five replicas, a leader that reaches one follower
-/// would keep that follower from forming a majority with the two others. Links answer their pings whatever the disks
-/// do, and go on without heartbeats, so the leader continues as soon as the network does. openraft's own
-/// `quorum_loss_probe_interval` looks at acknowledgements instead, and would silence a new leader while its followers
-/// sync their votes to slow disks.
-fn reaches_quorum(node: &Node, members: &StoredMembership) -> bool {
-    let is_reached = |id: &RaftId| *id == node.raft_id || node.peers.get(*id).status().is_some();
-    is_quorum(members, &members.voter_ids().filter(is_reached).collect())
 }
 
 /// Passes the clock readings of the voters to the cluster's clock, and warns if the clock of this machine is wrong.

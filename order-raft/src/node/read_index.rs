@@ -44,7 +44,7 @@ impl Node {
         if current != term {
             return None;
         }
-        let work = Duration::from_millis(self.config.raft.election_max_ms);
+        let work = Duration::from_millis(self.config.raft.election_timeout_max_ms());
         let limit = members.voter_ids().map(|id| self.peers.get(id).timeout(work)).max()?;
         let confirmed = self.wait_acknowledged(limit, || self.quorum_ack(term, &members) > Some(began));
         let mut leads = self.gate.watch_term();
@@ -56,6 +56,10 @@ impl Node {
 
     /// Sends each follower a heartbeat without waiting for the next interval.
     pub(super) async fn send_heartbeats(&self) {
+        // Otherwise a stream of reads would keep a leader in office that has fallen silent on purpose.
+        if !self.sends_heartbeats() {
+            return;
+        }
         // Raft waits for a follower that has not answered its last heartbeat, so let the network repeat that one.
         self.peers.heartbeat_wanted.notify_waiters();
         // This fails only when Raft has stopped, and then no reply arrives either.

@@ -93,8 +93,7 @@ pub(crate) async fn start(
     // the membership may be in one of them.
     peers.ports.load(state.summary().position.membership.nodes(), &config);
     check_members_configured(&state, &config, &peers, &identity, data)?;
-    let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
-    let frontends = Arc::new(Frontends::new(check_interval));
+    let frontends = Arc::new(Frontends::new());
     let gate = Arc::new(Gate::new(config.leases, Arc::clone(&state), clock));
     let (catalog, links) = CatalogHolder::new(config.leases, clock);
     let (submissions, submitted) = mpsc::channel(SUBMISSIONS_MAX);
@@ -177,7 +176,9 @@ pub(crate) async fn start(
             let with_pre_vote = true;
             raft.trigger().elect(with_pre_vote).await.context("cannot start the first election")?;
         } else {
-            first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT);
+            // If its first attempt fails, that replica's timer needs up to two of the longest timeouts for the next.
+            let retry = 2 * Duration::from_millis(config.raft.election_timeout_max_ms());
+            first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT + retry);
         }
     }
     tasks.spawn(Detector::new(raft, peers, events, first_election_at).run(work.clone()));
@@ -243,9 +244,9 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
     let tuning = &config.raft;
     Config {
         cluster_name: cluster_id.to_owned(),
-        heartbeat_interval: tuning.heartbeat_ms,
-        election_timeout_min: tuning.election_min_ms,
-        election_timeout_max: tuning.election_max_ms,
+        heartbeat_interval: bazaar_protocol::config::RaftTuning::HEARTBEAT_MS,
+        election_timeout_min: tuning.election_timeout_ms,
+        election_timeout_max: tuning.election_timeout_max_ms(),
         max_payload_entries: 1_024,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
         // `log_purge` purges the log instead, because it knows which followers are catching up.

@@ -10,7 +10,7 @@ use openraft::ServerState;
 
 use crate::raft::{
     ports::ConfiguredPorts,
-    types::{LogId, RaftMetrics, StoredMembership},
+    types::{LogId, RaftId, RaftMetrics, StoredMembership},
 };
 
 /// A replica's status as of Raft's last report.
@@ -95,6 +95,12 @@ impl ReplicaStatus {
             _ => refuse(ErrorKind::NoLeader, "the new leader is not ready yet; try again".into()),
         }
     }
+}
+
+/// The leader of the current term, once this replica knows that an entry of that term is committed.
+pub(crate) fn established_leader(metrics: &RaftMetrics) -> Option<RaftId> {
+    let has_committed = metrics.local_committed.is_some_and(|id| id.leader_id.term == metrics.current_term);
+    metrics.current_leader.filter(|_| has_committed)
 }
 
 /// The voters with their service addresses.

@@ -108,7 +108,7 @@ async fn a_rust_feed_from_now_misses_nothing_if_it_breaks_before_its_first_item(
 async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<()> {
     let (mut cluster, bazaar) = start().await?;
     let (key, trade) = (new_key(), buy(1)?);
-    bazaar.get_readiness(None).await?;
+    bazaar.get_readiness().await?;
     // No call lasts long enough to notice that the frontend is silent, and still the client must leave it.
     let silent = in_use(&cluster, &bazaar);
     cluster.signal(silent, "STOP")?;

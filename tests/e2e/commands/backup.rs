@@ -308,7 +308,12 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
     new.kill_all()?;
     let [one, two, _] = REPLICAS.map(|id| old.data(Name::Replica(id)));
     let data = new.folder().join("restored");
-    let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--data", text(&data)?]).await?;
+    let said = new
+        .run_bazaar(
+            "recover",
+            &["recover", text(&one)?, text(&two)?, "--data", text(&data)?, "--discard-orders=unknown"],
+        )
+        .await?;
     ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
     for name in REPLICAS.map(Name::Replica) {
         fs::remove_dir_all(new.data(name))?;

@@ -281,7 +281,10 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
     script(&restored, &[("basket confirm 4", 5, "basket not found")])?;
     drop(restored);
 
-    script(&old, &[("recover replica-1 replica-2 --data recovered", 0, "nothing is missing")])?;
+    script(
+        &old,
+        &[("recover replica-1 replica-2 --data recovered --discard-orders unknown", 0, "nothing is missing")],
+    )?;
     for name in REPLICAS.map(Name::Replica) {
         fs::remove_dir_all(old.data(name))?;
         fs::rename(old.folder().join("recovered").join(name.folder()), old.data(name))?;

@@ -29,7 +29,7 @@ const SITUATIONS: [(&str, &str, &str); 6] = [
     ("Add and remove replicas", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
     (
         "One survivor of three",
-        "bazaar check; for id in 1 2 3; do bazaar cluster kill $id; done; rm -r data/replica-[23]",
+        "bazaar check; for id in 2 3; do bazaar cluster kill $id; done; rm -r data/replica-[23]; cluster=$(cat data/cluster-id)",
         "",
     ),
     ("All addresses changed", "sed -i 's/127.0.0.1:/127.0.0.2:/' config/cluster.toml", ""),

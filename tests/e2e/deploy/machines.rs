@@ -33,6 +33,12 @@ const HELPERS: &str = r#"
 says() { local text; text=$("${@:2}" 2>&1 || true); grep -q "$1" <<<"$text"; }
 exits() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ]; }
 stranger_reaches() { ssh 10.0.0.4 "timeout $3 bash -c ': </dev/tcp/$1/$2'"; }
+# Runs a restore that must be refused for this reason. Sets 'consent' to the flag that it asks for.
+refused() {
+  exits 5 "${@:2}" 2>refusal
+  grep "^error: $1" refusal
+  consent=$(grep -o -- '--discard-orders .*' refusal | tail -n 1)
+}
 set -x
 "#;
 
@@ -73,9 +79,8 @@ scp -r other/host-3 10.0.0.2:
 says 'another host or cluster' ssh 10.0.0.2 host-3/install
 "#;
 
-/// The blocks for the installation, for the operator's shell, for an update, two for a new authority, for a lost machine,
-/// and for a restore.
-fn guide() -> Result<[String; 7]> {
+/// The blocks of the section, in their order.
+fn guide() -> Result<[String; 11]> {
     let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
     let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
@@ -94,7 +99,7 @@ fn as_operator(commands: &str) -> Result<()> {
     }
     // All processes end with the first one of their PID namespace.
     let output = Command::new("unshare")
-        .args(["--pid", "--kill-child", "--mount-proc", "timeout", "420", "bash", "-euc", PREPARE, "bash"])
+        .args(["--pid", "--kill-child", "--mount-proc", "timeout", "900", "bash", "-euc", PREPARE, "bash"])
         .arg(format!("exec 2>&1; trap 'tail -n 8 $MACHINES/*/*.log' ERR; set -E; {HELPERS}{commands}"))
         .current_dir(&folder)
         .env_clear()
@@ -112,7 +117,7 @@ fn as_operator(commands: &str) -> Result<()> {
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
-    let [install, shell, update, trust, retire, replace, restore] = guide()?;
+    let [install, shell, update, _, trust, retire, replace, restore, ..] = guide()?;
     ensure!(install.lines().count() <= 5 && !install.contains([';', '&', '|']), "more than five commands:\n{install}");
     as_operator(&format!(
         r#"first=10.0.0.1
@@ -179,13 +184,83 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         bazaar buy GameStart 1
         {replace}
         bazaar ready --wait-s 60
-        bazaar check --records acknowledged
+        bazaar check --records acknowledged"#
+    ))
+}
 
-        # One survivor is enough for a new cluster.
-        for n in 4 2 3; do ssh 10.0.0.$n systemctl stop bazaar-order-raft@${{n/4/1}}; done
-        cp -r $MACHINES/2/lib/bazaar/replica-2 survivor
-        bundles/deploy restore survivor >recovered
-        grep 'may be missing' recovered"#
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn an_installation_spares_the_quorum_revives_no_token_and_keeps_the_backups() -> Result<()> {
+    let [install, shell, _, refresh, ..] = guide()?;
+    as_operator(&format!(
+        r#"{install}{shell}
+        ssh 10.0.0.1 systemctl enable bazaar-backup.timer
+        cp bundles/operator/tokens.toml without
+        bazaar tokens new leaked --scope trade --output json | jq -r .entry >>bundles/operator/tokens.toml
+        bazaar setup
+        cp -a bundles copy
+        cp without bundles/operator/tokens.toml
+        bundles/deploy install 2
+        rm -r bundles; mv copy bundles
+        says 'could revive revoked tokens' bundles/deploy install 3
+        {refresh}
+        bundles/deploy install
+        exits 1 grep leaked $MACHINES/[123]/etc/bazaar/tokens.toml
+
+        ssh 10.0.0.1 'systemctl kill bazaar-order-raft@1 bazaar-catalog bazaar-frontend; rm -r /etc/bazaar /var/lib/bazaar'
+        rm $MACHINES/1/bazaar-backup.timer
+        cat $MACHINES/[23]/*.pid >pids
+        says 'the quorum needs replica 2' bundles/deploy install stock-bazaar_*.deb 2 3
+        cat $MACHINES/[23]/*.pid | cmp pids
+        bundles/deploy install stock-bazaar_*.deb 1
+        bazaar members replace 1
+        ssh 10.0.0.1 'systemctl is-enabled bazaar-backup.timer; bazaar backup - >/dev/null'"#
+    ))
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<()> {
+    let [install, shell, .., restore, undo, missed, survivor] = guide()?;
+    let restore = restore.trim_end();
+    let with_consent = |block: &str, reason: &str| {
+        let (before, sources) = block.trim_end().split_once("bundles/deploy restore").expect("the block restores");
+        format!("{before}refused '{reason}' bundles/deploy restore{sources}\nbundles/deploy restore{sources} $consent")
+    };
+    let undo = with_consent(&undo, "1 acknowledged order of cluster");
+    let survivor = with_consent(&survivor, "any orders after number 3");
+    as_operator(&format!(
+        r#"{install}{shell}
+        healthy() {{ until says Healthy bazaar status; do sleep 0.2; done; }}
+        bazaar backup orders.backup
+        for key in second third; do bazaar buy GameStart 1 --key $key; done
+        refused '2 acknowledged orders of cluster' {restore}
+        {restore} $consent
+        healthy
+        bazaar buy BoarCo 1 --key paid
+        # The same command from the shell history.
+        refused '1 acknowledged order of cluster' {restore} $consent
+        bazaar order --key paid
+
+        # The old directories have more orders than the cluster, but not the same ones.
+        {undo}
+        healthy
+        bazaar order --key third
+
+        rm orders.backup; bazaar backup orders.backup
+        echo backup=numbered >$MACHINES/1/dies
+        says 'host 1 was unreachable' {restore}
+        until bazaar order --key third; do sleep 0.2; done
+        rm $MACHINES/1/dies
+        {missed}
+        healthy
+
+        for n in 1 3; do
+          ssh 10.0.0.$n "systemctl kill bazaar-order-raft@$n bazaar-catalog bazaar-frontend; rm -r /etc/bazaar /var/lib/bazaar"
+        done
+        {survivor}
+        healthy
+        bazaar order --key third"#
     ))
 }
 
@@ -213,7 +288,9 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
     let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
     let upgrade = block("operations.md", "/usr/share/bazaar/deploy install")?;
     let replace = block("replicas.md", "systemctl stop bazaar-order-raft@2")?;
-    let restore = block("backup.md", "/usr/share/bazaar/deploy restore")?;
+    let restore = block("backup.md", "/usr/share/bazaar/deploy restore orders")?;
+    let restore = restore.trim_end();
+    let undo = block("backup.md", "/usr/share/bazaar/deploy restore /var")?;
     let afresh = block("backup.md", "sudo rm -rf")?;
     let certificates = block("deploy.md", "bazaar certs init")?;
     let token = block("deploy.md", "bazaar tokens new")?;
@@ -221,21 +298,27 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
     let procedures = format!(
         "{replace}
         bazaar buy GameStart 1
-        {restore}
+        refused '.* would be lost' {restore}
+        {restore} $consent
         until says 'order not found' bazaar order 2; do sleep 0.2; done
         until says Healthy bazaar status; do sleep 0.2; done
         bazaar order 1"
     );
     as_operator(&format!(
         r#"mkdir /etc/bazaar; cp "$UNITS"/../../config/{{cluster,stocks}}.toml /etc/bazaar
+        sed -i 's/^id = 2/\t&/' /etc/bazaar/cluster.toml
         {install}
         bazaar backup orders.backup
         {upgrade}
         {procedures}
+        {undo}
+        until bazaar order 2; do sleep 0.2; done
+        until says Healthy bazaar status; do sleep 0.2; done
+        refused '1 acknowledged order' {restore}
 
         # Two replicas are enough to trade, and the repetition of the restore must keep those trades.
         echo start bazaar-order-raft@3 >$MACHINE/fails
-        says 'run it again' {restore}
+        says 'run it again' {restore} $consent
         until bazaar buy GameStart 1 --key during-restore; do sleep 0.2; done
         {restore}
         until says Healthy bazaar status; do sleep 0.2; done
@@ -243,9 +326,10 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
 
         # One survivor is enough, but the restore must not replace its own source.
         systemctl stop bazaar-order-raft@{{1,2,3}}
+        refused 'any orders after number 1' {restore}
         says 'name a copy' sudo /usr/share/bazaar/deploy restore /var/lib/bazaar/replica-2/
         cp -r /var/lib/bazaar/replica-2 survivor
-        sudo /usr/share/bazaar/deploy restore survivor
+        sudo /usr/share/bazaar/deploy restore survivor $consent
         until bazaar order 1; do sleep 0.2; done
         until says Healthy bazaar status; do sleep 0.2; done
 

@@ -67,7 +67,12 @@ case ${0##*/} in
     fail_on_request "$@"
     exec "${@/#\/usr\/share\/bazaar/$UNITS}" ;;
   apt | apt-get) install_package "$@" ;;
-  ssh) [ "$1" != -t ] || shift; enter "$@" ;;
+  ssh)
+    while [[ $1 = -* || $1 = *=* ]]; do shift; done
+    # A test can let a machine die at a command, by writing a part of it into the file 'dies'.
+    machine=$MACHINES/${1: -1}
+    if [ -e "$machine/dies" ] && [[ $* = *"$(cat "$machine/dies")"* ]]; then : >"$machine/dies"; exit 255; fi
+    enter "$@" ;;
   scp) host=${!#}; ssh "${host%:*}" "cd $PWD; cp -r ${*:2:$#-2} \$MACHINE/home/${host##*:}" ;;
   systemctl)
     for unit in "${@:2}"; do
@@ -75,6 +80,7 @@ case ${0##*/} in
       case $1/$unit in
         */--*) ;;
         is-enabled/*) [ -e "$MACHINE/$unit" ] && echo enabled ;;
+        is-active/*) is_running ;;
         enable/*.timer) touch "$MACHINE/$unit" ;;
         enable/*) [ "$2" != --now ] || start ;;
         start/*) start ;;

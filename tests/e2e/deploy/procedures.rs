@@ -27,14 +27,25 @@ file=$(echo orders-*.backup)"#;
 impl Project {
     /// Runs the block that contains these words.
     async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
-        self.follow_guide_until(guide, words, |_| false).await
+        self.follow_until(&block(guide, words)?, |_| false).await
     }
 
-    /// Like `follow_guide`, but a call of Docker reports a failure if `is_interrupted` accepts its arguments. The call
+    /// Runs the guide's restore, which must refuse to lose one order. Returns the same command with consent.
+    async fn restore_with_consent(&mut self) -> Result<String> {
+        let restore = block("backup.md", "compose/restore")?;
+        let refusal = self.follow_until(&restore, |_| false).await.err().context("the restore needed no consent")?;
+        check_reason(&refusal.to_string(), "stopped no replica")?;
+        let output = self.engine.output("operator");
+        let (_, said) = output.rsplit_once("1 acknowledged order of cluster").with_context(|| output.clone())?;
+        let flag = said.lines().next().and_then(|line| line.split("add: ").nth(1)).context("no flag")?;
+        Ok(format!("{} {flag}", restore.trim_end()))
+    }
+
+    /// Runs these commands, but a call of Docker reports a failure if `is_interrupted` accepts its arguments. The call
     /// still has its effect. An error ends with the block's own error messages.
-    async fn follow_guide_until(&mut self, guide: &str, words: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
+    async fn follow_until(&mut self, commands: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
-        let script = format!("{DOCKER}\n{}", block(guide, words)?.replace("deploy/", &scripts));
+        let script = format!("{DOCKER}\n{}", commands.replace("deploy/", &scripts));
         let errors = self.folder.path().join("errors");
         let mut shell = Command::new("timeout");
         shell.current_dir(&self.folder).stderr(fs::File::create(&errors)?);
@@ -107,7 +118,8 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
-    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| call.contains("\tstop\t"));
+    let restore = project.restore_with_consent().await?;
+    let interrupted = project.follow_until(&restore, |call| call.contains("\tstop\t"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     for replica in ["order-1", "order-2", "order-3"] {
         project.start(replica).await?;
@@ -115,18 +127,18 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
         project.running.remove(replica);
         check_reason(&project.engine.output(replica), "a restore is not finished")?;
     }
-    project.follow_guide("backup.md", "compose/restore").await?;
+    project.follow_until(&restore, |_| false).await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 
     // Once the replicas may start, a repetition must keep their trades.
-    let interrupted = project.follow_guide_until("backup.md", "compose/restore", |call| call.contains("\tup\t"));
+    let restore = project.restore_with_consent().await?;
+    let interrupted = project.follow_until(&restore, |call| call.contains("\tup\t"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
     ensure!(number == 2, "the cluster of the first restore is back");
     // Once the record may be gone, the script must not ask for another repetition.
-    let interrupted = project
-        .follow_guide_until("backup.md", "compose/restore", |call| call.contains("rm -f order-?/restore-placed; sync"));
+    let interrupted = project.follow_until(&restore, |call| call.contains("rm -f order-?/restore-placed; sync"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "do not restore again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
     ensure!(number == 3, "the repetition has lost a trade");

@@ -188,7 +188,7 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     let frontend = Name::Frontend(1);
     cluster.kill(frontend);
     cluster.launch_wrapped(&["env", "BAZAAR_FRONTEND_TRADE_DEADLINE_MS=1000"], frontend, false)?;
-    let readyz = format!("{}/readyz", cluster.url());
+    let readyz = format!("{}/readyz?trading=true", cluster.url());
     wait_until("the frontend has noticed the loss of the quorum", || async {
         cluster.get(&readyz).await.ok().filter(|(_, body)| body["error"]["kind"] == "no_quorum")
     })

@@ -243,7 +243,7 @@ async fn a_quorum_that_answers_heartbeats_but_stores_nothing_is_reported_as_unav
     ensure!(status.contains("Unavailable"), "{status}");
     cluster.run_refused(&["status", "--wide"], 3, "but no quorum stores new trades").await?;
     for server in [cluster.url(), cluster.url_of(Name::Replica(3))] {
-        let url = format!("{server}/readyz");
+        let url = format!("{server}/readyz?trading=true");
         let fails = || async { (cluster.client().get(&url).send().await.ok()?.status() == 503).then_some(()) };
         wait_until(format!("{url} fails"), fails).await?;
         let (_, answer) = cluster.get(&url).await?;

@@ -88,7 +88,7 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     ensure!(status == 507 && body["error"]["kind"] == "no_space", "{status} {body}");
     ensure!(cluster.trade("first", "S0", "buy", 1).await? == first);
     check_error(&cluster.trade("first", "S0", "buy", 2).await?, ErrorKind::KeyReused, "already used this")?;
-    let readyz = format!("{}/readyz", cluster.url());
+    let readyz = format!("{}/readyz?trading=true", cluster.url());
     let is_unready = || async {
         cluster.get(&readyz).await.ok().filter(|(status, body)| *status == 503 && body.to_string().contains("space"))
     };

@@ -24,7 +24,7 @@ async fn recorded(cluster: &Cluster, id: u64, wanted: impl Fn(&EventDetails) -> 
 }
 
 /// Election timeouts longer than the test, so that only the failure detector can replace the leader.
-const ONLY_THE_DETECTOR: &str = "raft.election_min_ms = 5000\nraft.election_max_ms = 8000";
+const ONLY_THE_DETECTOR: &str = "raft.election_timeout_ms = 5000";
 
 #[tokio::test]
 async fn a_killed_leader_is_replaced_at_once() -> Result<()> {
@@ -83,8 +83,7 @@ async fn a_leader_hands_over_before_it_stops() -> Result<()> {
 }
 
 /// Timeouts that no pause of a busy machine reaches.
-const NEVER_IMPATIENT: &str = "raft.election_min_ms = 20000\nraft.election_max_ms = 25000\n\
-                               raft.leader_silence_ms = 20000\nraft.quorum_ack_age_max_ms = 20000";
+const NEVER_IMPATIENT: &str = "raft.election_timeout_ms = 20000\nraft.leader_silence_ms = 20000";
 
 #[tokio::test]
 async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
@@ -96,7 +95,7 @@ async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     cluster.restart(Name::Replica(away)).await?;
     let before = term(&cluster, leader).await?;
     cluster.signal(Name::Replica(away), "STOP")?;
-    // It stays away until its election timer has run out, which takes at most twice `raft.election_max_ms`.
+    // It stays away until its election timer has run out, which takes at most four times `raft.election_timeout_ms`.
     let (status, body) = cluster.trade("meanwhile", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");
     wait_until("the leader knows that it lags", || async {

@@ -60,22 +60,30 @@ async fn a_holder_that_freezes_again_and_again_is_suspended_until_it_stops() -> 
 
 #[tokio::test]
 async fn after_a_trade_every_frontend_caches_the_new_value_without_a_lookup() -> Result<()> {
-    // The leases are long, because a lookup is a hit only if a busy machine has not let them expire.
-    let cluster = Cluster::start_with_frontends(2, "leases.ttl_ms = 3000").await?;
-    for frontend in [Name::Frontend(1), SECOND] {
-        wait_cached(&cluster, frontend).await?;
+    let cluster = Cluster::start_with_frontends(2, "").await?;
+    // On a busy machine a lease can expire, and the lookup then bypasses the cache. The next trade gets another chance.
+    for version in 2..20 {
+        for frontend in [Name::Frontend(1), SECOND] {
+            wait_cached(&cluster, frontend).await?;
+        }
+        cluster.trade(&format!("k{version}"), "S1", "buy", 1).await?;
+        let mut are_hits = true;
+        for frontend in [Name::Frontend(1), SECOND] {
+            wait_until(format!("{frontend} has prefetched S1"), || async {
+                let metrics =
+                    cluster.client().get(cluster.metrics_url(frontend)).send().await.ok()?.text().await.ok()?;
+                metrics.lines().any(|line| line == "bazaar_frontend_cache_entries 1").then_some(())
+            })
+            .await?;
+            let response = cluster.client().get(format!("{}/stocks/S1", cluster.url_of(frontend))).send().await?;
+            are_hits &= response.headers()["x-cache"] == "hit";
+            ensure!(response.text().await?.contains(&format!("\"version\":{version}")));
+        }
+        if are_hits {
+            return Ok(());
+        }
     }
-    cluster.trade("k", "S1", "buy", 1).await?;
-    for frontend in [Name::Frontend(1), SECOND] {
-        wait_until(format!("{frontend} has prefetched S1"), || async {
-            let metrics = cluster.client().get(cluster.metrics_url(frontend)).send().await.ok()?.text().await.ok()?;
-            metrics.lines().any(|line| line == "bazaar_frontend_cache_entries 1").then_some(())
-        })
-        .await?;
-        let response = cluster.client().get(format!("{}/stocks/S1", cluster.url_of(frontend))).send().await?;
-        ensure!(response.headers()["x-cache"] == "hit" && response.text().await?.contains("\"version\":2"));
-    }
-    Ok(())
+    anyhow::bail!("the first lookup after a trade was never a hit")
 }
 
 #[tokio::test]

@@ -18,9 +18,8 @@ use serde_json::{Value, json};
 /// How long a test waits for a response that must not come.
 const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
 /// These tests allow no unplanned election, so the limits are longer than any pause of a busy machine. As with the defaults,
-/// an isolated leader still trusts its quorum and its leases when its successor is elected.
-const PATIENT: &str = "leases.ttl_ms = 2000\n[raft]\nelection_min_ms = 1000\nelection_max_ms = 1500\n\
-                       leader_silence_ms = 1000\nquorum_ack_age_max_ms = 2000\n";
+/// an isolated leader still trusts its quorum when its successor is elected.
+const PATIENT: &str = "[raft]\nelection_timeout_ms = 1000\nleader_silence_ms = 1000\n";
 /// After this time a follower has missed every heartbeat and could have started several elections.
 const AWAY_MS: u64 = 4_000;
 const CATALOG: Name = Name::Catalog;
@@ -350,7 +349,7 @@ async fn the_majority_accepts_trades_and_the_minority_returns_nothing_stale() ->
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_listing_change_that_a_deposed_leader_has_taken_goes_to_its_successor() -> Result<()> {
     // The old leader takes the change however late the request is.
-    let cluster = Cluster::start_on_network(1, "raft.quorum_ack_age_max_ms = 5000").await?;
+    let cluster = Cluster::start_on_network(1, "raft.election_timeout_ms = 2500").await?;
     let leader = cluster.leader().await?;
     cluster.network()?.partition(&[Name::Replica(leader)], &REPLICAS.map(Name::Replica))?;
     let url = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));

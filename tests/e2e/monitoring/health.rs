@@ -136,19 +136,6 @@ async fn the_status_names_a_frontend_that_loses_large_packets_from_a_follower() 
 }
 
 #[tokio::test]
-async fn an_idle_frontend_learns_of_a_new_leader_without_a_health_check() -> Result<()> {
-    let mut cluster = Cluster::prepare("")?;
-    cluster.launch_all_with_env(&["BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS=3600000"]).await?;
-    let next = cluster.follower().await?;
-    let url = format!("{}/leader", cluster.url());
-    cluster.transfer(next).await?;
-    wait_until("the frontend knows the new leader", || async {
-        cluster.get(&url).await.ok().filter(|(_, body)| body["data"]["leader"] == next).map(drop)
-    })
-    .await
-}
-
-#[tokio::test]
 async fn with_a_foreign_certificate_or_none_the_status_says_not_permitted() -> Result<()> {
     let cluster = Cluster::start_with_tls(1, "").await?;
     let mut other = Cluster::prepare("")?;

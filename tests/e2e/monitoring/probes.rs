@@ -40,7 +40,7 @@ async fn every_listener_has_a_liveness_and_a_readiness_probe_with_a_reason() -> 
         .flat_map(|name| cluster.http_urls(name))
         .collect();
     for listener in &left {
-        let url = format!("{listener}/readyz");
+        let url = format!("{listener}/readyz?trading=true");
         // Another reason can come first, such as a lease that has expired before the loss of the quorum is noticed.
         let (kind, reason) = if *listener == cluster.url_of(Name::Catalog) {
             (ErrorKind::NoLeader, "has no lease")

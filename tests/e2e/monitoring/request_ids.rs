@@ -35,21 +35,29 @@ async fn trade(cluster: &Cluster, id: &str) -> Result<StatusCode> {
 #[tokio::test]
 async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
     let variables = ["BAZAAR_LOG_FORMAT=json", "BAZAAR_SLOW_REQUEST_MS=200"];
-    let mut cluster = Cluster::prepare("[leases]\nttl_ms = 5000")?;
+    let mut cluster = Cluster::prepare("")?;
     cluster.launch_all_with_env(&variables).await?;
     let under: Vec<&str> = ["env"].into_iter().chain(variables).collect();
     cluster.launch_wrapped(&under, Name::Frontend(2), false)?;
     cluster.wait_ready(Name::Frontend(2)).await?;
     // Only frontends that may have cached the stock get an invalidation.
     let url = format!("{}/stocks/S1", cluster.url_of(Name::Frontend(2)));
-    wait_until("the second frontend has cached the stock", || async {
-        (cluster.client().get(&url).send().await.ok()?.headers().get("x-cache")? == "hit").then_some(())
+    // A suspended frontend delays a trade until its lease expires. On a busy machine, that can happen before the trade
+    // arrives, so go on until the catalog has really waited.
+    let attempts = std::cell::Cell::new(0);
+    let id = &wait_until("a trade has waited for the second frontend", || async {
+        let lookup = cluster.client().get(&url).send().await.ok()?;
+        (lookup.headers().get("x-cache")? == "hit").then_some(())?;
+        let id = format!("slow-trade-{}", attempts.replace(attempts.get() + 1));
+        cluster.signal(Name::Frontend(2), "STOP").unwrap();
+        assert_eq!(trade(&cluster, &id).await.unwrap(), StatusCode::OK);
+        cluster.signal(Name::Frontend(2), "CONT").unwrap();
+        // A line can reach the log a moment after the response.
+        let logged =
+            wait_line(&cluster, Name::Catalog, &id, "trades waited long for frontends to drop their cached stocks");
+        tokio::time::timeout(std::time::Duration::from_secs(2), logged).await.is_ok().then_some(id.clone())
     })
     .await?;
-    // A suspended frontend with a lease delays the trade until the lease expires. The lease is long, so that the trade is slow
-    // even if a busy machine takes a while to send it.
-    cluster.signal(Name::Frontend(2), "STOP")?;
-    assert_eq!(trade(&cluster, "slow-trade").await?, StatusCode::OK);
     let leader = Name::Replica(cluster.leader().await?);
     for (name, message) in [
         (Name::Frontend(1), "slow request"),
@@ -57,16 +65,15 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
         (leader, "publishing to the catalog was slow or failed"),
         (Name::Catalog, "trades waited long for frontends to drop their cached stocks"),
     ] {
-        wait_line(&cluster, name, "slow-trade", message).await?;
+        wait_line(&cluster, name, id, message).await?;
     }
-    let work =
-        wait_line(&cluster, Name::Frontend(1), "slow-trade", "a request to the leader took long or failed").await?;
-    assert_eq!(work["sent_as"], "slow-trade", "nobody else traded");
-    let index = wait_line(&cluster, leader, "slow-trade", "trades were answered slowly").await?["index"].clone();
+    let work = wait_line(&cluster, Name::Frontend(1), id, "a request to the leader took long or failed").await?;
+    assert_eq!(work["sent_as"], *id, "nobody else traded");
+    let index = wait_line(&cluster, leader, id, "trades were answered slowly").await?["index"].clone();
     let exposed = wait_line(
         &cluster,
         Name::Catalog,
-        "slow-trade",
+        id,
         "trades waited long for frontends to drop their cached stocks",
     )
     .await?["index"]
@@ -84,7 +91,7 @@ async fn a_failed_trade_is_logged_with_its_id() -> Result<()> {
         cluster.kill(Name::Replica(id));
     }
     // Until the frontend knows that, a trade could also end with an unknown outcome.
-    let readyz = format!("{}/readyz", cluster.url());
+    let readyz = format!("{}/readyz?trading=true", cluster.url());
     wait_until("the frontend has noticed the loss of the quorum", || async {
         cluster.get(&readyz).await.ok().filter(|(_, body)| body["error"]["kind"] == "no_quorum")
     })

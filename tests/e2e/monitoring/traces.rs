@@ -91,8 +91,7 @@ async fn wait_for(spans: &Spans, trace: &str, wanted: &[(&str, &str)]) -> Result
 async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
     let (endpoint, spans) = collector().await?;
     let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
-    // The leases are long, so that the one below is still valid at the time of the trade.
-    let mut cluster = Cluster::prepare("[leases]\nttl_ms = 5000")?;
+    let mut cluster = Cluster::prepare("")?;
     // Requests without a trace are not sampled, so the collector gets only the trade below.
     cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=0", "OTEL_BSP_SCHEDULE_DELAY=50"]).await?;
     trade(&cluster, "untraced", None).await?;

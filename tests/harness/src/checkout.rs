@@ -65,7 +65,6 @@ impl Checkout {
         Ok(this)
     }
 
-    /// Keeps the distances between the ports of replicas, because the guide calculates with them.
     fn with_own_ports(&self, text: &str) -> Result<String> {
         let own = |found: &Captures| {
             let offset = match found[0].parse::<u16>().expect("the pattern matches only ports") {

@@ -228,9 +228,9 @@ pub async fn change_stock(
     Ok(process.of_cluster(cluster).change_stock(&listing.key, &listing.into()).await?)
 }
 
-/// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
+/// `GET /readyz` of the process at a base URL; an error says why it is not ready. A frontend must be able to trade.
 pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
-    let response = dns::send(caller.get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
+    let response = dns::send(caller.get(format!("{base}/readyz?trading=true")).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 

@@ -1,16 +1,14 @@
 //! The configuration file `cluster.toml`, which has the addresses and settings of all processes.
 //!
-//! All machines have the same file, so the processes agree on where to find each other and on how long a lease lasts.
+//! All machines have the same file, so the processes agree on where to find each other.
 //! Each section of the file is one struct here, and [`ClusterConfig`] is the whole. Only the `[[replica]]` sections are
 //! required.
 //!
 //! A mistake must stop a process at its start, with one line that names the setting. So unknown settings are errors,
-//! and [`ClusterConfig::parse`] also checks how settings relate to each other. Begin reading there. For example,
-//! `ttl_ms = 200` with the default `renew_ms` gives:
+//! and [`ClusterConfig::parse`] also checks the range of each number. Begin reading there.
 //!
-//! ```text
-//! leases.ttl_ms: expected at least 3 * leases.renew_ms (300), got 200
-//! ```
+//! Operators change the file one host at a time, so a cluster must work with any mixture of valid files. A value on which
+//! all processes must agree, such as the duration of a lease, is therefore a constant and not a setting.
 //!
 //! [`stocks_file`] reads the other file that operators write: the list of stocks.
 
@@ -28,6 +26,9 @@ use crate::{
     monotonic_time::with_margin,
 };
 
+/// Every frontend checks the replicas at least this often. A leader relies on that to notice that no frontend reaches it.
+pub const HEALTH_CHECK_INTERVAL_MS_MAX: u64 = 1_000;
+
 /// A mistake in a configuration or stocks file, as one line of text. Callers add the name of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -41,7 +42,8 @@ pub struct ClusterConfig {
     pub frontend: FrontendConfig,
     #[serde(default)]
     pub catalog: CatalogConfig,
-    #[serde(default)]
+    /// Not in the file. Only tests change it.
+    #[serde(skip)]
     pub leases: LeaseConfig,
     #[serde(default)]
     pub raft: RaftTuning,
@@ -146,9 +148,11 @@ impl Default for CatalogConfig {
     }
 }
 
-/// The timing of the leases (see `docs/internals/leases.md`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+/// The timing of the leases (see `docs/internals/leases.md`). All servers use the defaults.
+///
+/// These values are part of the protocol. A new leader, a restarted replica and a restarted catalog each wait one TTL
+/// for leases that another process has granted. If that process had a longer TTL, a cache could return an old quantity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
     /// The duration of a lease. At least three times `renew_ms`.
     pub ttl_ms: u64,
@@ -209,16 +213,10 @@ impl LeaderPreference {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTuning {
-    /// How often the leader sends heartbeats.
-    pub heartbeat_ms: u64,
-    /// The shortest election timeout. At least twice `heartbeat_ms`.
-    pub election_min_ms: u64,
-    /// The longest election timeout. More than `election_min_ms`.
-    pub election_max_ms: u64,
+    /// The shortest election timeout.
+    pub election_timeout_ms: u64,
     /// After this time without a message from the leader, a majority of the replicas can replace it.
     pub leader_silence_ms: u64,
-    /// The leader rejects trades if the newest message that a quorum has acknowledged is older than this.
-    pub quorum_ack_age_max_ms: u64,
     pub leader_preference: LeaderPreference,
     /// The number of log entries between two snapshots.
     pub snapshot_every_entries: u64,
@@ -231,16 +229,30 @@ pub struct RaftTuning {
 impl Default for RaftTuning {
     fn default() -> Self {
         Self {
-            heartbeat_ms: 50,
-            election_min_ms: 300,
-            election_max_ms: 600,
+            election_timeout_ms: 300,
             leader_silence_ms: 350,
-            quorum_ack_age_max_ms: 600,
             leader_preference: LeaderPreference::None,
             snapshot_every_entries: 200_000,
             log_kept_entries: 100_000,
             log_bytes_max: 1 << 30,
         }
+    }
+}
+
+impl RaftTuning {
+    /// How often the leader sends heartbeats. Followers time out by their own settings, so a leader has no choice here.
+    pub const HEARTBEAT_MS: u64 = 50;
+
+    /// The longest election timeout. Without a range to choose from, candidates would keep splitting the vote (Raft
+    /// paper, section 5.2).
+    pub fn election_timeout_max_ms(&self) -> u64 {
+        2 * self.election_timeout_ms
+    }
+
+    /// A leader rejects trades if the newest message that a quorum has acknowledged is older than this, because its
+    /// followers have probably replaced it by then.
+    pub fn quorum_ack_age_max_ms(&self) -> u64 {
+        self.election_timeout_max_ms().max(self.leader_silence_ms)
     }
 }
 
@@ -306,9 +318,9 @@ impl ClusterConfig {
         Ok(config)
     }
 
-    /// Checks what the types cannot: that ids and addresses are unique, and that the timeouts fit their intervals. The
-    /// replicas must be sorted by id.
-    fn check(&self) -> Result<(), ConfigError> {
+    /// Checks what the types cannot: that ids and addresses are unique, and that numbers are in range. Call it again
+    /// after a flag has overridden a setting. The replicas must be sorted by id.
+    pub fn check(&self) -> Result<(), ConfigError> {
         let fail = |text: String| Err(ConfigError(text));
         if self.replicas.is_empty() {
             return fail("no replicas; add at least one [[replica]] section, usually three".into());
@@ -329,29 +341,29 @@ impl ClusterConfig {
                 return fail(format!("{other} and {user} have the same address {address}"));
             }
         }
-        let leases = &self.leases;
-        let raft = &self.raft;
-        for (name, value) in [("leases.renew_ms", leases.renew_ms), ("raft.heartbeat_ms", raft.heartbeat_ms)] {
-            if value == 0 {
+        let Self { frontend, raft, .. } = self;
+        // These timeouts span several heartbeats, so that one late message starts no election.
+        let raft_timeouts = 4 * RaftTuning::HEARTBEAT_MS..=30_000;
+        for (name, value, range) in [
+            ("raft.election_timeout_ms", raft.election_timeout_ms, raft_timeouts.clone()),
+            ("raft.leader_silence_ms", raft.leader_silence_ms, raft_timeouts),
+            ("frontend.health_check_interval_ms", frontend.health_check_interval_ms, 10..=HEALTH_CHECK_INTERVAL_MS_MAX),
+            ("frontend.trade_deadline_ms", frontend.trade_deadline_ms, 100..=600_000),
+            ("frontend.idle_timeout_ms", frontend.idle_timeout_ms, 1_000..=86_400_000),
+        ] {
+            if !range.contains(&value) {
+                return fail(format!("{name}: expected {} to {}, got {value}", range.start(), range.end()));
+            }
+        }
+        for (name, is_zero) in [
+            ("raft.snapshot_every_entries", raft.snapshot_every_entries == 0),
+            ("raft.log_bytes_max", raft.log_bytes_max == 0),
+            ("frontend.queued_trades_max", frontend.queued_trades_max == 0),
+            ("frontend.connections_max", frontend.connections_max == Some(0)),
+        ] {
+            if is_zero {
                 return fail(format!("{name}: expected at least 1, got 0"));
             }
-        }
-        // Each timeout spans several intervals, so that one late message does not end a lease or start an election.
-        for (name, value, factor, other, other_value) in [
-            ("leases.ttl_ms", leases.ttl_ms, 3, "leases.renew_ms", leases.renew_ms),
-            ("raft.election_min_ms", raft.election_min_ms, 2, "raft.heartbeat_ms", raft.heartbeat_ms),
-            ("raft.leader_silence_ms", raft.leader_silence_ms, 3, "raft.heartbeat_ms", raft.heartbeat_ms),
-        ] {
-            let least = other_value.saturating_mul(factor);
-            if value < least {
-                return fail(format!("{name}: expected at least {factor} * {other} ({least}), got {value}"));
-            }
-        }
-        // Without a range to choose from, candidates would split the vote again and again (Raft paper, section 5.2).
-        if raft.election_max_ms <= raft.election_min_ms {
-            let min = raft.election_min_ms;
-            let max = raft.election_max_ms;
-            return fail(format!("raft.election_max_ms: expected more than raft.election_min_ms ({min}), got {max}"));
         }
         if self.tls.as_ref().is_some_and(|tls| tls.public_certificate.is_some() != tls.public_key.is_some()) {
             return fail("tls: set both public_certificate and public_key, or neither".into());

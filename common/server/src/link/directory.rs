@@ -6,7 +6,7 @@
 //! A process joins one cluster and then ignores the replicas of any other. Otherwise replicas that were started on
 //! empty disks could take the place of the real ones, and sell again what is already sold.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
@@ -158,6 +158,19 @@ impl Directory {
             matches!(self.replicas.get(&leader)?.health, Some(Err(_))).then_some((id, leader))
         };
         self.addresses().filter_map(with_leader).collect()
+    }
+
+    /// Whether so many voters are known to be down or without a working leader that the rest cannot be a quorum.
+    pub fn rules_out_a_leader(&self) -> bool {
+        let may_work_unseen = |replica: &Replica| match &replica.health {
+            Some(Ok(_) | Err(CallError::Refused)) => false,
+            // A replica without data says so. Any other rejection may concern only this process.
+            Some(Err(CallError::Api(error))) => error.kind != ErrorKind::MembershipConflict,
+            // No partition separates two processes of one host.
+            _ => !replica.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()),
+        };
+        let unseen = self.voters().filter(|(_, replica)| may_work_unseen(replica)).count();
+        self.leader().is_none() && self.unreachable_leader().is_empty() && unseen <= self.voters().count() / 2
     }
 
     /// Returns the cluster that has replaced the one of this process, if there is one. Most voters must belong to it,

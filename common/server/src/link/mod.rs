@@ -37,9 +37,10 @@
 //!   *silent*, and callers look for another way. If that happens again and again, it is *unstable*, which operators
 //!   are told. After three seconds the link closes. TCP itself would keep trying for minutes, with growing pauses,
 //!   while a new connection works as soon as the network does.
-//! - Some networks lose large packets and carry small ones. Heartbeats would then keep a leader in office whose entries
-//!   never arrive. So the handshake and every tenth ping are padded to **fill a packet**. TCP delivers nothing behind a
-//!   lost packet, so such a link falls silent and cannot be opened again. Nothing else has to know about this fault.
+//! - Some networks lose large packets and carry small ones. Such a link would look healthy until a large message needs
+//!   it. So the handshake and every tenth ping are padded to **fill a packet** of 1,500 bytes. TCP delivers nothing
+//!   behind a lost packet, so the link falls silent and cannot be opened again. A leader does not depend on this, since
+//!   it also watches its commits, but frontends and the catalog have no other way to notice the fault.
 //!
 //! # What ends with a link
 //!

@@ -1,6 +1,12 @@
 //! Keeps a link to every replica, for a frontend or the catalog, and checks their health over it.
 
-use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_protocol::{
     ReplicaId,
@@ -29,6 +35,7 @@ pub struct Replicas {
     connector: Connector,
     check_every: Duration,
     directory: watch::Sender<Directory>,
+    lost_leader_at: Mutex<Option<Instant>>,
     links: Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>,
     /// The address of a frontend's public listener, which it announces to the replicas. `None` in the catalog, and in a
     /// frontend that is stopping.
@@ -52,8 +59,9 @@ impl Replicas {
         Arc::new(Self {
             own: if public.is_some() { Identity::Frontend } else { Identity::Catalog },
             connector,
-            check_every: Duration::from_millis(config.frontend.health_check_interval_ms.max(1)),
+            check_every: Duration::from_millis(config.frontend.health_check_interval_ms),
             directory: watch::Sender::new(Directory::new(configured, cluster)),
+            lost_leader_at: Mutex::new(Some(Instant::now())),
             links: Mutex::default(),
             public: Mutex::new(public),
         })
@@ -84,6 +92,11 @@ impl Replicas {
     /// Returns the link that carries operations to the replica `id`, if it is open.
     pub fn link(&self, id: ReplicaId) -> Option<LinkSender<ToReplica>> {
         self.links.lock().get(&id).filter(|link| link.is_open()).cloned()
+    }
+
+    /// The time since this process started or lost its leader; `None` if it has one.
+    pub fn leaderless_for(&self) -> Option<Duration> {
+        self.lost_leader_at.lock().map(|at| at.elapsed())
     }
 
     /// The round trip to the farthest replica.
@@ -237,8 +250,12 @@ impl Replicas {
             match directory.leader() {
                 Some((replica, report)) if before != Some(replica) => {
                     tracing::info!(replica, term = report.term, "found the leader");
+                    *self.lost_leader_at.lock() = None;
                 }
-                None if before.is_some() => tracing::info!(replica = before, "lost the leader; checking the others"),
+                None if before.is_some() => {
+                    tracing::info!(replica = before, "lost the leader; checking the others");
+                    *self.lost_leader_at.lock() = Some(Instant::now());
+                }
                 _ => {}
             }
         });

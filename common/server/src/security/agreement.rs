@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use bazaar_protocol::{
-    config::{ClusterConfig, LeaseConfig, RaftTuning},
+    config::ClusterConfig,
     internal::{Fingerprints, Shared},
 };
 use parking_lot::Mutex;
@@ -26,14 +26,11 @@ pub(crate) fn note(subject: Shared, content: &[u8]) {
     OWN.lock().insert(subject, u64::from_be_bytes(hash));
 }
 
-/// Records the settings on which leases, elections and access depend. Addresses are left out, because a new replica is in
-/// the configuration of some processes before the others restart.
+/// Records the settings on which access depends. Timing may differ between hosts. Addresses are left out too,
+/// because a new replica is in the configuration of some processes before the others restart.
 pub(crate) fn note_settings(config: &ClusterConfig) {
-    let LeaseConfig { ttl_ms, renew_ms, margin_percent } = config.leases;
-    let RaftTuning { heartbeat_ms, election_min_ms, election_max_ms, leader_silence_ms, .. } = config.raft;
     let access = config.auth.as_ref().map(|auth| auth.anonymous_reads);
-    let elections = (heartbeat_ms, election_min_ms, election_max_ms, leader_silence_ms);
-    note(Shared::Settings, &bazaar_shop::codec::encode(&(ttl_ms, renew_ms, margin_percent, elections, access)));
+    note(Shared::Settings, &bazaar_shop::codec::encode(&access));
 }
 
 /// The hashes of what this process uses.

@@ -373,7 +373,7 @@ impl Bazaar {
     }
 
     pub(crate) async fn until_ready(&self) {
-        let wait = async { while self.get("/readyz").await.status != 200 {} };
+        let wait = async { while self.get("/readyz?trading=true").await.status != 200 {} };
         tokio::time::timeout(WAIT_MAX, wait).await.expect("the frontend is not ready in time");
     }
 

@@ -187,10 +187,8 @@ impl Cluster {
         let mut config = ClusterConfig::parse(&text).unwrap();
         config.leases.ttl_ms = HOUR_MS;
         // However slow the machine is, the leader stays the leader.
-        config.raft.election_min_ms = HOUR_MS;
-        config.raft.election_max_ms = 2 * HOUR_MS;
+        config.raft.election_timeout_ms = HOUR_MS;
         config.raft.leader_silence_ms = HOUR_MS;
-        config.raft.quorum_ack_age_max_ms = HOUR_MS;
         let config = Arc::new(config);
         let empty = open_for_tasks();
         let start_follower = |(id, listener)| Follower::start(RaftId::initial(id), listener, &config, &empty);

@@ -160,6 +160,8 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         room: Default::default(),
         quorum_round_trip: Some(Duration::from_millis(1)),
         sync_time: Duration::from_millis(2),
+        unsynced_for: Duration::from_millis(400),
+        leads_term: None,
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };
     vec![

@@ -68,13 +68,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Settings of `[raft]` for tests. With the product's defaults, a busy machine can make the leader look dead, and most
 /// tests assume that it stays. A killed leader is still replaced at once, because its connections close.
 ///
-/// A test overrides one of them with a line such as `raft.election_min_ms = 5000`.
-pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 4] = [
-    ("election_min_ms", 1_000),
-    ("election_max_ms", 1_500),
-    ("leader_silence_ms", 2_000),
-    ("quorum_ack_age_max_ms", 2_000),
-];
+/// A test overrides one of them with a line such as `raft.election_timeout_ms = 5000`.
+pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 2] = [("election_timeout_ms", 1_000), ("leader_silence_ms", 2_000)];
 
 /// A cluster in a temporary folder. Dropping it kills the processes and removes the folder.
 #[derive(Debug)]
@@ -465,7 +460,7 @@ impl Cluster {
 
     /// Waits until `/readyz` answers 200. Fails at once if the process exits.
     pub async fn wait_ready(&mut self, name: Name) -> Result<()> {
-        self.wait_probe(name, "readyz").await
+        self.wait_probe(name, "readyz?trading=true").await
     }
 
     /// Waits until `/livez` answers 200. Fails at once if the process exits.

@@ -11,8 +11,20 @@ impl Cluster {
     /// Restores a backup into the data folders of the replicas. Returns the report of `bazaar restore`.
     pub async fn restore(&self, backup: &Path) -> Result<Value> {
         let data = self.folder().join("restored");
-        let arguments = ["restore", &backup.to_string_lossy(), "--data", &data.to_string_lossy()];
-        let restored = self.run_json("restore", &arguments).await?;
+        let restore = async |cluster: &str| {
+            let arguments =
+                ["restore", &backup.to_string_lossy(), "--data", &data.to_string_lossy(), "--discard-orders", cluster];
+            self.run_json("restore", &arguments).await
+        };
+        // If a process still knows the old cluster, the refusal says which id needs the consent.
+        let restored = match restore("unknown").await {
+            Ok(restored) => restored,
+            Err(error) => {
+                let refusal = format!("{error:#}");
+                let cluster = refusal.split("--discard-orders ").nth(1).and_then(|rest| rest.split('"').next());
+                restore(cluster.ok_or(error)?).await?
+            }
+        };
         ensure!(
             data.join("bootstrapped").exists() && data.join("cluster-id").exists(),
             "files that `bazaar cluster` needs are missing"

@@ -23,7 +23,7 @@ use crate::{
 
 /// New answers that show progress. More than there are clients, since each may have sent one request before.
 pub(super) const PROGRESS_MIN: u64 = 25;
-/// The default of `leases.ttl_ms`.
+/// The duration of a lease.
 const LEASE: Duration = Duration::from_secs(1);
 /// More trades than the limit of a wait allows if each had to wait until a lease expires.
 const UNDELAYED_MIN: u64 = (TRADERS + 1) * (WAIT_MAX.as_secs() / LEASE.as_secs()) + PROGRESS_MIN;

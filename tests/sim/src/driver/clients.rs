@@ -102,6 +102,16 @@ impl<'a> Clients<'a> {
         join_all(probes).await.into_iter().try_fold(false, |any, accepted| Ok(any | accepted?))
     }
 
+    /// Sends a batch whose log entry has more than 8 KiB. It may fail.
+    pub(super) async fn send_a_large_batch(&self) -> Result<()> {
+        let trade = |_| {
+            let key = format!("{:-<200}", self.new_key());
+            json!({ "key": key, "name": STOCKS[0].0, "type": "buy", "quantity": 1 })
+        };
+        let write = self.new_write("/orders/batch", json!({ "orders": Vec::from_iter((0..40).map(trade)) }));
+        self.send(self.post(FRONTENDS[0], &write).timeout(PATIENT_TIMEOUT)).await.map(drop)
+    }
+
     /// Makes a hold for one second that no client confirms, changes or cancels. Returns its id.
     pub(super) async fn abandon_a_hold(&self) -> Result<u64> {
         // Requests that are under way can name the basket after the last known one.

@@ -91,6 +91,7 @@ pub(super) type Down<'a> = MutexGuard<'a, ()>;
 
 #[derive(Default)]
 struct Supervised {
+    starts: Cell<u32>,
     /// Held while the process runs, and while a fault keeps it down.
     running: Mutex<()>,
     /// Until when a fault of its disk explains an exit.
@@ -130,8 +131,6 @@ impl<'a> Cluster<'a> {
             format!("raft.snapshot_every_entries = {}", dice.random(5..60)),
             format!("raft.log_kept_entries = {kept_entries}"),
             format!("raft.leader_preference = '{}'", dice.pick(&["none", "none", "highest-id"])),
-            // With the default, a deposed leader stops answering before its successor begins, which hides mistakes.
-            format!("raft.quorum_ack_age_max_ms = {}", dice.pick(&[600, 3_000])),
             format!("frontend.cache_size = {}", dice.pick(&[2, 100, 100])),
         ];
         context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
@@ -198,9 +197,31 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Draws the timing settings for one start of a process. In half of the seeds, each start has its own, as during a
+    /// rolling change. That also lets a deposed leader go on answering after its successor has begun, which the defaults
+    /// prevent, and which would hide mistakes.
+    fn draw_timing(&self, node: Node) -> String {
+        if self.context.dice("default timing").one_in(2) {
+            return String::new();
+        }
+        let starts = &self.supervised[&node].starts;
+        starts.update(|starts| starts + 1);
+        let dice = self.context.dice(&format!("timing of {node} at start {}", starts.get()));
+        // The lowest accepted values, and the highest with which a failover still fits into a simulated fault.
+        let settings = [
+            format!("raft.election_timeout_ms = {}", dice.pick(&[200, 300, 1_500])),
+            format!("raft.leader_silence_ms = {}", dice.pick(&[200, 350, 350, 3_000])),
+            format!("frontend.health_check_interval_ms = {}", dice.pick(&[50, 500, 1_000])),
+        ];
+        self.context.tell(format_args!("  {node} has {}", settings.join(", ")));
+        settings.join("\n") + "\n"
+    }
+
     fn program(&self, node: Node, bootstraps: bool) -> Result<Program> {
         // A replica in repair finds the leader through its file, so the guide has operators add new members to it.
-        let config = if bootstraps { CONFIG } else { FULL_CONFIG };
+        let shared = fs::read_to_string(if bootstraps { CONFIG } else { FULL_CONFIG })?;
+        let config = format!("{node}.toml");
+        fs::write(&config, self.draw_timing(node) + &shared)?;
         let ip = node.host().ip();
         let (name, arguments) = match node {
             Node::Replica(id) => {

@@ -14,6 +14,7 @@ mod damage;
 mod dice;
 mod faults;
 mod operator;
+mod reports;
 mod rollback;
 mod rules;
 
@@ -166,12 +167,25 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
     if dice.one_in(3) {
         rules::fails_over(cluster).await?;
     }
+    let single = context.dice("single fault");
+    match single.random(0..8) {
+        0..4 => faults.arrange(Fault::Cut, reports::names_the_faulty_process(cluster, &single)).await?,
+        4..6 => {
+            let situation = reports::only_a_cut_off_frontend_leaves_the_load_balancer(cluster, &single);
+            faults.arrange(Fault::Cut, situation).await?;
+        }
+        6 => faults.arrange(Fault::SlowDisk, reports::confirms_a_transfer_from_a_slow_disk(cluster)).await?,
+        _ => {}
+    }
     let situations = context.dice("situations");
     if situations.one_in(4) {
         faults.arrange(Fault::SlowDisk, rules::elects_on_slow_disks(cluster, &situations)).await?;
     }
     if cluster.replicas.len() == 5 && situations.one_in(2) {
         faults.arrange(Fault::Cut, rules::replaces_a_half_connected_leader(cluster)).await?;
+    }
+    if context.dice("large packets").one_in(4) {
+        faults.arrange(Fault::Cut, rules::replaces_a_leader_that_cannot_commit(cluster, clients)).await?;
     }
     sleep(PEACE).await;
     // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).

@@ -35,7 +35,7 @@ const EXPIRY_MAX: Duration = Duration::from_secs(4);
 const CONTRADICTIONS_MAX: usize = 6;
 
 /// Whether `bazaar status` succeeds, and its verdict.
-async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
+pub(super) async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
     let (code, output) = bazaar(cluster.context, "status --output json").await?;
     let sentence = first_json(&output).and_then(|report| Some(report["sentence"].as_str()?.to_owned()));
     Ok((code == 0, sentence.with_context(|| format!("no status in: {output}"))?))
@@ -47,14 +47,14 @@ fn first_json(output: &str) -> Option<Value> {
 }
 
 /// `Err` has the reason why the process is not ready.
-async fn readiness(cluster: &Cluster<'_>, node: Node) -> Result<()> {
-    let response = cluster.client.get(node.url() + "/readyz").timeout(2 * POLL_PAUSE).send().await?;
+pub(super) async fn readiness(cluster: &Cluster<'_>, node: Node, query: &str) -> Result<()> {
+    let response = cluster.client.get(node.url() + "/readyz" + query).timeout(2 * POLL_PAUSE).send().await?;
     ensure!(response.status().is_success(), "{}", response.json::<ErrorBody>().await?.error);
     Ok(())
 }
 
 pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
-    while !(readiness(cluster, Node::Catalog).await.is_ok() && clients.can_trade().await?) {
+    while !(readiness(cluster, Node::Catalog, "").await.is_ok() && clients.can_trade().await?) {
         ensure!(cluster.context.now() < RESUME_MAX, "the cluster does not start: {}", status(cluster).await?.1);
         sleep(POLL_PAUSE / 10).await;
     }
@@ -68,7 +68,7 @@ async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
 }
 
 /// Waits until no earlier situation has left a trace. Returns the leader and its term.
-async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
+pub(super) async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
     let deadline = cluster.context.now() + HEAL_MAX;
     loop {
         let (_, sentence) = status(cluster).await?;
@@ -173,6 +173,23 @@ pub(super) async fn replaces_a_half_connected_leader(cluster: &Cluster<'_>) -> R
     Call::Mend(0).send().await.map(drop)
 }
 
+/// The leader's links to its followers carry pings and heartbeats, but not the entry of a large batch.
+pub(super) async fn replaces_a_leader_that_cannot_commit(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    let context = cluster.context;
+    let (leader, _) = calms_down(cluster).await?;
+    context.tell(format_args!("{leader} cannot send large packets to its followers"));
+    let links = cluster.replicas.iter().map(|replica| (leader.host(), replica.host()));
+    Call::Impair(0, links.collect(), Impairment::Mtu(4_000)).send().await?;
+    let deadline = context.now() + RESUME_MAX;
+    clients.send_a_large_batch().await?;
+    while !clients.can_trade().await? {
+        ensure!(context.now() < deadline, "{leader} blocks all trades: {}", status(cluster).await?.1);
+        sleep(POLL_PAUSE / 10).await;
+    }
+    context.count("leaders that lose large packets", 1);
+    Call::Mend(0).send().await.map(drop)
+}
+
 /// Followers replace a dead leader without waiting for an election timeout, and no single follower replaces a live one.
 /// Call this before any other fault. In virtual time, the limit is exact.
 pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
@@ -191,6 +208,11 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     let _down = cluster.stop(leader, Signal::Kill).await?;
     sleep(FAILOVER_MAX).await;
     ensure!(find_leader(cluster).await.is_some(), "no leader {FAILOVER_MAX:?} after {leader} was killed");
+    // Replicas push their status, so no frontend has to wait for its next health check.
+    for frontend in FRONTENDS {
+        let response = cluster.client.get(frontend.url() + "/leader").timeout(FAILOVER_MAX / 5).send().await;
+        ensure!(response.is_ok_and(|it| it.status().is_success()), "{frontend} does not know the new leader");
+    }
     // No request may fail while one replica is down, also after the leases of the old leader have ended.
     sleep(POLL_PAUSE * 3 / 2).await;
     Ok(())
@@ -229,7 +251,7 @@ pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'
     let was_required = must_trade(cluster, faults);
     let mut contradictions = 0;
     loop {
-        let readiness = join_all(FRONTENDS.map(|frontend| readiness(cluster, frontend)));
+        let readiness = join_all(FRONTENDS.map(|frontend| readiness(cluster, frontend, "?trading=true")));
         let (trades, status, readiness) = tokio::join!(clients.can_trade(), status(cluster), readiness);
         let is_ready = readiness.iter().any(Result::is_ok);
         let readyz = readiness.iter().flat_map(|it| it.as_ref().err()).map(|why| format!("\n    not ready: {why}"));

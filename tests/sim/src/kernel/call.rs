@@ -115,6 +115,8 @@ pub(crate) enum Impairment {
     Delay(Duration),
     /// The share of the packets that TCP has to send again.
     Loss(f64),
+    /// Drops the packets that have more bytes than this.
+    Mtu(usize),
 }
 
 impl Call {

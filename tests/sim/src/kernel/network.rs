@@ -172,7 +172,7 @@ impl Network {
             match impairment {
                 Impairment::Delay(delay) => arrival += delay.as_nanos() as Nanos,
                 Impairment::Loss(share) if self.rng.random_bool(share) => arrival += RETRANSMIT_MIN,
-                Impairment::Loss(_) | Impairment::Cut => {}
+                Impairment::Loss(_) | Impairment::Cut | Impairment::Mtu(_) => {}
             }
         }
         if self.ends[end].in_flight.is_empty() {
@@ -188,7 +188,14 @@ impl Network {
     /// Delivers the packets that arrive next, or schedules their retransmission.
     pub(super) fn deliver_next(&mut self) {
         let Some((now, end)) = self.arrivals.pop_first() else { return };
-        let is_cut = self.impairments_of(end).iter().any(|impairment| matches!(impairment, Impairment::Cut));
+        let impairments = self.impairments_of(end);
+        let is_dropped = |packet: &Packet| {
+            impairments.iter().any(|impairment| match (impairment, packet) {
+                (Impairment::Mtu(bytes_max), Packet::Data(bytes)) => bytes.len() > *bytes_max,
+                _ => matches!(impairment, Impairment::Cut),
+            })
+        };
+        let is_cut = self.ends[end].in_flight.front().is_some_and(|(_, packet)| is_dropped(packet));
         if is_cut || self.unpowered.contains(&self.ends[end ^ 1].host) {
             let sender = &mut self.ends[end];
             self.arrivals.insert((now + sender.retransmit_after, end));
@@ -196,11 +203,13 @@ impl Network {
             return;
         }
         self.ends[end].retransmit_after = RETRANSMIT_MIN;
-        while let Some((_, packet)) = self.ends[end].in_flight.pop_front_if(|(arrival, _)| *arrival <= now) {
+        while let Some((_, packet)) =
+            self.ends[end].in_flight.pop_front_if(|(arrival, packet)| *arrival <= now && !is_dropped(packet))
+        {
             self.receive(now, end ^ 1, packet);
         }
         if let Some((arrival, _)) = self.ends[end].in_flight.front() {
-            self.arrivals.insert((*arrival, end));
+            self.arrivals.insert((now.max(*arrival), end));
         }
     }
 

@@ -42,7 +42,8 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar members list
   bazaar members add 4
-  bazaar members replace 3";
+  bazaar members replace 3
+  bazaar members transfer 2";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -75,6 +76,12 @@ enum MembersCommand {
     #[command(after_help = "Examples:\n  bazaar members replace 3\n\nFirst start the replica with an empty data \
                             directory. 'bazaar cluster replace' does both.")]
     Replace {
+        /// Number of the replica.
+        id: ReplicaId,
+    },
+    /// Transfer the leadership to a replica.
+    #[command(after_help = "Examples:\n  bazaar members transfer 2")]
+    Transfer {
         /// Number of the replica.
         id: ReplicaId,
     },
@@ -148,6 +155,14 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
         MembersCommand::Replace { id } => {
             cluster.must_be_joining(id).await?;
             (format!("replaced replica {id}"), cluster.add(id).await?)
+        }
+        MembersCommand::Transfer { id } => {
+            let (_, successor) = cluster.configured(id)?;
+            let transfer = async |leader: &Replica| {
+                leader.transfer(id).await?;
+                successor.members().await
+            };
+            (format!("replica {id} is the leader"), cluster.ask_leader(transfer).await?)
         }
         MembersCommand::Remove { id } if !cluster.current().await?.iter().any(|member| member.id == id) => {
             (format!("replica {id} is not a member; nothing changed"), listed)

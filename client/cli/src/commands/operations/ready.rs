@@ -87,7 +87,7 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
             let ask = async {
                 match goal {
                     Goal::Live => process.get_liveness().await,
-                    Goal::Ready => process.get_readiness(None).await,
+                    Goal::Ready => process.get_readiness().await,
                 }
                 .map_err(Failure::from)
             };

@@ -60,6 +60,29 @@ pub(super) fn diagnose<'a>(
     }
 }
 
+/// Whether the replica `id` may be restarted now: if it never came back, that would not cost the cluster its quorum. In
+/// doubt, for example if a firewall hides the other replicas from the caller, the answer is no.
+pub fn can_restart(reports: &[ReplicaReport], id: ReplicaId) -> bool {
+    let replicas = Replicas::of(reports);
+    let quorum = replicas.quorum();
+    let own = reports.iter().find(|report| report.id == id).and_then(|report| report.health.as_ref().ok());
+    let has_no_vote = own.is_some() && replicas.voters.iter().all(|voter| voter.id != id);
+    // A cluster of one or two can never spare a replica, and could otherwise never be upgraded.
+    if has_no_vote || replicas.members == quorum {
+        return true;
+    }
+    let others = replicas.voters.iter().filter(|voter| voter.id != id);
+    if let Some(leader) = leader_among(replicas.voters.iter().copied()).filter(|leader| leader.ready) {
+        let unreliable = unreliable(&replicas.responding, leader);
+        return others.filter(|voter| !unreliable.contains_key(&voter.id)).count() >= quorum;
+    }
+    // Without a leader, a restart may be the cure. But it must not take away a quorum that is only holding an election.
+    let may_run = |absent: &&Finding| !matches!(absent, Finding::Absent { why: Absence::Down(_), .. });
+    let running_max = replicas.voters.len() + replicas.absent.iter().filter(may_run).count();
+    let is_quorum_lost = running_max < quorum && own.is_some_and(|own| !own.ready);
+    is_quorum_lost || others.count() >= quorum
+}
+
 /// The replicas, sorted by what they can do for the cluster. Removed replicas are left out, whether they are down or
 /// still believe that they vote.
 struct Replicas<'a> {
@@ -268,8 +291,10 @@ pub(in crate::status) fn unreliable<'a>(
         }
     }
     // Followers that cannot reach each other could not elect a new leader. Only reliable witnesses count, because a
-    // replica that is cut off blames all the others.
-    for witness in healths {
+    // replica that is cut off blames all the others. For the same reason, those with the fewest complaints go first.
+    let mut witnesses = healths.to_vec();
+    witnesses.sort_by_key(|witness| witness.problems.len());
+    for witness in witnesses {
         if found.contains_key(&witness.id) {
             continue;
         }
@@ -300,7 +325,7 @@ fn not_following<'a>(replica: &'a Health, leader: &'a Health) -> Option<Finding<
     } else if let Some(finding) = reported(leader, id) {
         Some(finding)
     } else if !replica.ready {
-        Some(Finding::NotKeepingUp(id))
+        Some(Finding::NotKeepingUp { id, leader: leader.id })
     } else {
         None
     }

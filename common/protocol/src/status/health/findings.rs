@@ -57,7 +57,7 @@ pub(in crate::status) enum Finding<'a> {
     /// The follower has not yet applied this many committed entries.
     CatchingUp { id: ReplicaId, lag: u64 },
     /// The follower says that it is not ready, and no replica knows why.
-    NotKeepingUp(ReplicaId),
+    NotKeepingUp { id: ReplicaId, leader: ReplicaId },
     /// No frontend that accepts trades can reach the replica.
     NoFrontendReaches(ReplicaId),
     /// There is no leader, but a replica can win the election.

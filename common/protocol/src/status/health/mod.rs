@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::unreliable;
 use self::findings::Verdict;
-pub use self::wording::counted;
+pub use self::{diagnosis::can_restart, wording::counted};
 use crate::{
     ReplicaId,
     api::{Health, Role},

@@ -292,3 +292,25 @@ fn a_slow_disk_is_named_with_and_without_a_leader() {
     let found = assess(&[slow, follower(2), down(3, "connection refused")], None, &ready());
     assert!(found.sentence.contains(remark), "{}", found.sentence);
 }
+
+#[test]
+fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
+    let hidden = |id| ReplicaReport { id, health: Err(Absence::Silent("timeout".into())), leads_for: None };
+    let leaderless = |id| ReplicaReport { id, health: Ok(Health::new(id, Role::Follower)), leads_for: None };
+    let stopped = |id| down(id, "refused");
+    for (situation, reports, expected) in [
+        ("healthy", vec![follower(1), follower(2), leader()], vec![1, 2, 3]),
+        ("one is down", vec![stopped(1), follower(2), leader()], vec![1]),
+        ("one is cut off", vec![leaderless(1), follower(2), leader()], vec![1]),
+        ("one is empty", vec![replica(1, Role::Joining, None), follower(2), leader()], vec![1]),
+        ("one of five is down", vec![stopped(1), follower(2), leader(), follower(4), follower(5)], vec![1, 2, 3, 4, 5]),
+        ("an election", vec![leaderless(1), leaderless(2), stopped(3)], vec![3]),
+        ("no quorum", vec![leaderless(1), stopped(2), stopped(3)], vec![1]),
+        ("no route to two", vec![follower(1), stopped(2), stopped(3)], vec![]),
+        ("a firewall", vec![hidden(1), hidden(2), hidden(3)], vec![]),
+        ("a single replica", vec![leader()], vec![3]),
+    ] {
+        let allowed: Vec<_> = reports.iter().map(|report| report.id).filter(|id| can_restart(&reports, *id)).collect();
+        assert_eq!(allowed, expected, "{situation}");
+    }
+}

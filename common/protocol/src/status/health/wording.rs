@@ -73,7 +73,7 @@ impl fmt::Display for Finding<'_> {
                 write!(f, "replica {} does not follow replica {leader} ({})", replica.id, replica.role_name())
             }
             Self::CatchingUp { id, lag } => write!(f, "replica {id} is catching up ({lag} log entries behind)"),
-            Self::NotKeepingUp(id) => write!(f, "replica {id} does not keep up with the leader"),
+            Self::NotKeepingUp { id, leader } => write!(f, "replica {id} does not keep up with replica {leader}"),
             Self::NoFrontendReaches(id) => write!(f, "no frontend reaches replica {id}"),
             Self::Election => f.write_str("an election is in progress"),
             Self::Catalog(reason) => write!(f, "catalog: {reason}"),

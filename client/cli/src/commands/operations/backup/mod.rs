@@ -9,7 +9,8 @@
 //! - [`restore`] creates the data directories of a new cluster from a backup.
 //! - [`recover`] does the same from the data directories of stopped replicas, which may be damaged.
 //!
-//! The last two run the replica's program to do the work, because only that program can open the databases.
+//! The last two run the replica's program to do the work, because only that program can open the databases. Both
+//! ask for `consent` if the new cluster would lack acknowledged orders.
 //!
 //! A backup file gets its final name only after it has been verified and synced. Old backups are deleted only after
 //! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
@@ -18,6 +19,7 @@
 //!
 //! Begin reading at [`run`].
 
+mod consent;
 pub mod recover;
 pub mod restore;
 mod series;

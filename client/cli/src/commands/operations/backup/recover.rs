@@ -7,10 +7,12 @@ use bazaar_server::backup::Recovered;
 use clap::Args;
 use serde::Serialize;
 
+use super::consent::{Consent, NewCluster};
 use crate::{
     commands::operations::backup::restore::{created, next_steps},
     context::Context,
     local_cluster::programs::run_job,
+    location::{implied_data, resolved},
     output::{Report, or_dash, table, table_text, verdict_cell},
 };
 
@@ -33,6 +35,8 @@ pub struct RecoverArgs {
     /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// The report of `bazaar recover`: what was recovered into the directory `data`, and how to start the new cluster.
@@ -103,10 +107,21 @@ fn missing(recovered: &Recovered) -> String {
 
 /// Runs `bazaar recover`. Fails after printing its report if log entries are known to be lost.
 pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
-    let RecoverArgs { directories, data } = args;
+    let RecoverArgs { directories, data, consent } = args;
+    // All but the local cluster's own directories may be old copies, whose logs look complete too.
+    let local_data = resolved(&implied_data(&context.config_path()));
+    let replicas = context.cluster()?.replicas;
+    let current: Vec<_> = replicas.iter().map(|it| resolved(&local_data.join(format!("replica-{}", it.id)))).collect();
+    let are_current = directories.iter().all(|directory| current.contains(&resolved(directory)));
     let mut job = vec!["recover".into(), "--".into(), context.config_path().into(), data.clone().into()];
     job.extend(directories.into_iter().map(PathBuf::into_os_string));
-    let recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
+    let recovered: Recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
+    consent
+        .check(
+            context,
+            NewCluster { data: &data, restored: &recovered.restored, is_complete: recovered.complete && are_current },
+        )
+        .await?;
     let report = RecoverReport { next_steps: next_steps(context, &data), data, recovered };
     context.printer.print(&report);
     ensure!(

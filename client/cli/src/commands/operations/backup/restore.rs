@@ -7,6 +7,7 @@ use bazaar_server::backup::Restored;
 use clap::Args;
 use serde::Serialize;
 
+use super::consent::{Consent, NewCluster};
 use crate::{
     context::Context,
     local_cluster::{advise_on_running_cluster, local_credentials, programs::run_job},
@@ -15,7 +16,10 @@ use crate::{
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar restore orders.backup --data restored";
+  bazaar restore orders.backup --data restored
+
+It first asks the cluster of the configuration for newer orders. If there are any, or it cannot find out, it needs
+--discard-orders.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -25,6 +29,8 @@ pub struct RestoreArgs {
     /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// The report of `bazaar restore`: what was restored into the directory `data`, and how to start the new cluster.
@@ -60,8 +66,7 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
 pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advise_on_running_cluster(context);
     if !advice::is_local() {
-        return "nothing runs with this data yet; \"Restore a backup\" in docs/guides/backup.md has a script for that"
-            .into();
+        return "no replica uses this data until a restore script (docs/guides/backup.md) has put it in place".into();
     }
     // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
     let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
@@ -75,9 +80,10 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
 
 /// Runs `bazaar restore`. The replica's program does the work, because only it can write the databases.
 pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {
-    let RestoreArgs { file, data } = args;
+    let RestoreArgs { file, data, consent } = args;
     let job = ["restore".into(), "--".into(), context.config_path().into(), file.into(), data.clone().into()];
     let restored = context.printer.wait_for("the backup to be restored", run_job(&job)).await?;
+    consent.check(context, NewCluster { data: &data, restored: &restored, is_complete: false }).await?;
     context.printer.print(&RestoreReport { next_steps: next_steps(context, &data), data, restored });
     Ok(())
 }

@@ -14,7 +14,10 @@ use bazaar_protocol::{
 };
 use bazaar_server::{
     process::start::{read_cluster_config, read_config_file},
-    security::{auth::tokens::Tokens, tls::Identity},
+    security::{
+        auth::tokens::{Tokens, hash},
+        tls::Identity,
+    },
 };
 use rcgen::KeyPair;
 use serde::Serialize;
@@ -37,6 +40,9 @@ pub(super) const MONITOR: &str = "monitor";
 pub(super) const DEPLOY: &str = "deploy";
 pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
+/// Has one line for each version of the operator's files, oldest first. A host keeps the list with which it was installed.
+/// If its last line is missing from a copy of the bundles, that copy is out of date, and could revive a revoked token.
+const REVISIONS: &str = "revisions";
 pub(super) const STOCKS: &str = "stocks.toml";
 
 /// The folder of files that is to be installed on one host.
@@ -125,6 +131,8 @@ impl Materials {
         files::create_private_dir(&monitor.join("certs"))?;
         files.push(self.copy(&format!("certs/{AUTHORITY}"), &monitor)?);
         files.extend(self.credentials(&monitor, Identity::Monitor, &[])?);
+        let revisions = self.revisions()?;
+        files.push(NewFile::public(self.dir.join(REVISIONS), revisions.clone()));
         let mut bundles = Vec::new();
         let mut hosts = String::new();
         for replica in &self.config.replicas {
@@ -133,6 +141,7 @@ impl Materials {
             let bundle = Bundle { id: replica.id, host, dir: self.dir.join(format!("host-{}", replica.id)) };
             files::create_private_dir(&bundle.dir.join("certs"))?;
             files.extend(self.host_files(replica, &bundle)?);
+            files.push(NewFile::public(bundle.dir.join(REVISIONS), revisions.clone()));
             hosts += &self.hosts_line(replica, &bundle);
             bundles.push(bundle);
         }
@@ -140,6 +149,21 @@ impl Materials {
         files.push(NewFile::script(self.dir.join(DEPLOY), include_str!("deploy.sh").to_owned()));
         files::replace(&files)?;
         Ok(bundles)
+    }
+
+    /// The text of [`REVISIONS`], with a new line if the operator's files have changed.
+    fn revisions(&self) -> Result<String> {
+        let names = [CONFIG, TOKENS, OPERATOR_FILE, &format!("certs/{AUTHORITY}")];
+        let texts: Result<String> =
+            names.iter().map(|name| read_config_file(&self.dir.join(OPERATOR).join(name))).collect();
+        let ending = format!(" {}\n", hash(&texts?));
+        let file = self.dir.join(REVISIONS);
+        let mut revisions = if file.exists() { read_config_file(&file)? } else { String::new() };
+        if !revisions.ends_with(&ending) {
+            // The hash alone would not do: adding a token and revoking it leads back to an earlier text.
+            revisions += &format!("{}{ending}", uuid::Uuid::now_v7());
+        }
+        Ok(revisions)
     }
 
     /// One line of the file `hosts`: the id, the host, and the URLs of its processes. That of the replica comes first.

@@ -5,16 +5,18 @@ set -euo pipefail
 usage() {
   cat <<TEXT
 usage: $0 install [PACKAGE.deb] [N...]
-       $0 restore BACKUP
-       $0 restore DIRECTORY...
+       $0 restore BACKUP [--discard-orders CLUSTER]
+       $0 restore DIRECTORY... [--discard-orders CLUSTER]
 
 install   Writes the bundles again from the files in $bundles/operator, which also renews the certificates. Then it
           installs them on one host after the other, with the package if you name one. N selects hosts by their numbers.
+          It never restarts a replica that the quorum needs.
 restore   Replaces the cluster with a new one that has the orders of a backup, or of the data directories of stopped
           replicas. Each host keeps its old data under a name like /var/lib/bazaar/replica-1.~1~.
+          If acknowledged orders would be lost, it stops nothing, and says which --discard-orders to add at the end.
 
 Both stop at the first failure, and say which hosts are done. Then run the same command again, unless the restore has
-said 'succeeded'.
+said 'succeeded'. A restore goes on without unreachable hosts, as long as a majority is left.
 TEXT
 }
 
@@ -38,15 +40,39 @@ read_hosts() {
   done <"$bundles/hosts"
 }
 
-# These three act on the host with the number $id.
-# shellcheck disable=SC2029 # the arguments are a command line for the host
-as_user() { ssh "${names[id]}" "$@"; }
-as_root() { ssh -t "${names[id]}" sudo "$@"; }
+# These act on the host with the number $id.
+as_user() { ssh -o ConnectTimeout=10 "${names[id]}" "$@"; }
+as_root() { ssh -o ConnectTimeout=10 -t "${names[id]}" sudo "$@"; }
 copy() {
   local name=${names[id]}
   [[ $name != *:* ]] || name=[$name]
   as_user "rm -rf $stage && mkdir -m 700 $stage"
   scp -qr "$@" "$name:$stage"
+}
+
+# SSH exits with 255 for its own errors.
+is_unreachable() {
+  local code=0
+  as_user true 2>/dev/null || code=$?
+  [ $code = 255 ]
+}
+takes_backups() { as_user systemctl is-enabled --quiet bazaar-backup.timer >/dev/null 2>&1; }
+# The host itself is asked, because from here a firewall can look like a stopped process.
+replica_listens() { as_user "bash -c ': </dev/tcp/127.0.0.1/${replicas[id]##*:}'" 2>/dev/null || [ $? = 255 ]; }
+
+# Applies a jq filter to the status. The command also prints its report if it fails because the cluster is unavailable.
+status() { { operator status --output json 2>/dev/null || :; } | jq "$1"; }
+replica_has() { [ "$(status "any(.replicas[]; .id == $id and ($1))")" = true ]; }
+count_orders() { status '[.replicas[].health.orders] | max'; }
+
+# Whether the quorum can do without the replica. The one that was restarted before it may still be catching up.
+can_spare_replica() {
+  local deadline=$((SECONDS + 20))
+  replica_listens || return 0
+  until replica_has .can_restart; do
+    [ $SECONDS -lt $deadline ] || return 1
+    sleep 0.5
+  done
 }
 
 # Usage: on_each WHAT STEP ID... Runs the function STEP for one host after the other. WHAT is for the report.
@@ -57,6 +83,24 @@ on_each() {
     $2
     finished+=("$id") remaining=("${remaining[@]:1}")
   done
+}
+
+# Usage: on_majority WHAT STEP. Like on_each for the hosts in 'alive', but drops those from the list that have become
+# unreachable. Their replicas are a minority, so they cannot trade even if they come back with the old data.
+on_majority() {
+  step=$2 survivors=()
+  on_each "$1" try_step "${alive[@]}"
+  alive=("${survivors[@]}")
+  [ ${#alive[@]} -gt $((${#ids[@]} / 2)) ] || fail "too few hosts are reachable for the step '$1'. $after_failure"
+}
+
+try_step() {
+  # Inside a condition, the step would go on after an error.
+  set +e
+  (set -e; $step)
+  local code=$?
+  set -e
+  if [ $code = 0 ]; then survivors+=("$id"); else is_unreachable; fi
 }
 
 report() {
@@ -72,25 +116,44 @@ trap report EXIT
 trap 'exit 130' INT TERM HUP
 
 install_host() {
+  # A package replaces the binary under the running replica, which would then fail at its next start.
+  [ -z "$package" ] || can_spare_replica ||
+    fail "the quorum needs replica $id, so its host was not changed; first repair what 'bazaar status' reports"
   copy "$bundles/host-$id" ${package:+"$package"}
   # The daily backup needs the operator's certificate. Only the hosts that take one get it.
-  local timer url
-  timer=$(as_user 'systemctl is-enabled bazaar-backup.timer 2>/dev/null || true')
-  if [ "$timer" = enabled ]; then
-    tar -C "$bundles/operator" -c certs/operator.{pem,key} | as_user tar -C "$stage/host-$id" -x
-  fi
+  local backups=$bundles/host-$id/takes-backups url
+  [ ! -e "$backups" ] || tar -C "$bundles/operator" -c certs/operator.{pem,key} | as_user tar -C "$stage/host-$id" -x
   as_root "$stage/host-$id/install" ${package:+"$stage/$(printf %q "${package##*/}")"}
   as_user rm -rf $stage
 
-  # Without a leader there is nothing to protect, and no replica may become ready before all hosts are done.
+  local marker=/etc/bazaar/replica-needs-restart
+  if ! as_user test ! -e $marker; then
+    if can_spare_replica; then
+      as_root "sh -ec 'systemctl restart bazaar-order-raft@$id; rm $marker'"
+    else
+      postponed+=("$id")
+    fi
+  fi
+
+  # Without a leader, no replica may become ready before all hosts are done.
   [ -n "$was_trading" ] || return 0
-  # The next host may restart only when this one works again. An empty replica waits for the operator, and has no vote.
   for url in "${replicas[id]}" ${others[id]}; do operator ready "$url" --live --wait-s 60; done
-  if [[ $(operator ready "${replicas[id]}" 2>&1) = *'has not joined a cluster'* ]]; then
-    echo "replica $id is empty, and waits for 'bazaar members'"
+  if replica_has '.health.role == "joining"'; then
+    echo "replica $id has no vote yet; see 'bazaar status'"
   else
     operator ready "${replicas[id]}" --wait-s 120
   fi
+}
+
+# Learns from an installed host whether these bundles are current, and whether it takes the daily backup.
+survey_host() {
+  local revision backups=$bundles/host-$id/takes-backups
+  revision=$(as_user tail -n 1 /etc/bazaar/revisions 2>/dev/null) || return 0
+  grep -qxF "$revision" "$bundles/revisions" ||
+    fail "host $id has tokens or settings from another copy of the bundles, and this copy could revive revoked tokens;" \
+      'nothing was changed; see "An old copy of the bundles" in docs/guides/deploy.md'
+  # The note outlives the host, so that its replacement takes the backups too.
+  if takes_backups; then touch "$backups"; elif ! is_unreachable; then rm -f "$backups"; fi
 }
 
 install() {
@@ -103,8 +166,15 @@ install() {
     [[ " ${ids[*]} " = *" $id "* ]] || fail "expected one package, and hosts among ${ids[*]}; got '$id'"
   done
   [ $# -gt 0 ] || set -- "${ids[@]}"
-  after_failure="Run the command again. To go on without this host, name the others, as in '$0 install ${ids[-1]}'.
+  for id in "${ids[@]}"; do survey_host; done
+  if [ -n "$package" ]; then
+    after_failure="Repair the cause, and run the command again. If the package is at fault, install the previous one on the hosts
+that have got it, beginning with the one that is down: $0 install PREVIOUS.deb N"
+  else
+    after_failure="Run the command again. To go on without this host, name the others, as in '$0 install ${ids[-1]}'.
 Each host keeps its old tokens until it is done."
+  fi
+  postponed=()
   was_trading=''
   for id in "${ids[@]}"; do
     if operator ready "${replicas[id]}" --wait-s 2 >/dev/null 2>&1; then was_trading=yes; break; fi
@@ -113,6 +183,10 @@ Each host keeps its old tokens until it is done."
   # Running processes look for new tokens and certificates every five seconds.
   sleep 6
   echo "installed the hosts $*"
+  [ ${#postponed[@]} = 0 ] || echo "warning: the quorum needs the replicas ${postponed[*]}, so their restart is postponed;" \
+    "when all replicas work, run: $0 install" >&2
+  compgen -G "$bundles/host-*/takes-backups" >/dev/null ||
+    echo 'warning: no host takes a daily backup; see "Take one every day" in docs/guides/backup.md' >&2
 }
 
 copy_data() {
@@ -129,36 +203,57 @@ start_replica() { as_root "sh -ec 'rm -f $data/restoring; sync -f $data; systemc
 put_data() { as_root "sh -ec 'mv -T --backup=numbered $data/replica-$id.incoming $data/replica-$id; sync -f $data'"; }
 
 restore() {
+  consent=()
+  if [ $# -gt 2 ] && [ "${*: -2:1}" = --discard-orders ]; then consent=("${@: -2}"); set -- "${@:1:$#-2}"; fi
   [ $# -gt 0 ] || fail "name a backup; see $0 --help"
   read_hosts
   # Once a replica has started, it may take trades, which a second restore would lose. So from then on this file says that
-  # only the start is left. Until then, a repetition begins anew, and its cluster gets another id.
-  local placed=$bundles/restore-placed source
+  # only the start is left, and on which hosts.
+  # Until then, a repetition begins anew, and its cluster gets another id.
+  local placed=$bundles/restore-placed begun=$bundles/restore-begun source
+  for source; do [ -e "$source" ] || fail "$source is not a file or a directory; see $0 --help"; done
   # Only the contents count, because the operator may fetch the same backup again.
   source=$(find -H "$@" -type f -exec cksum {} + | cut -d' ' -f1,2 | sort | cksum)
-  if [ "$(cat "$placed" 2>/dev/null)" = "$source" ]; then
+  if [ "$(head -n 1 "$placed" 2>/dev/null)" = "$source" ]; then
+    mapfile -t -s 1 alive <"$placed"
     echo "$placed says that the replicas have this data already; only their start is left"
   else
-    # This comes first, so that a damaged backup stops nothing.
+    # The guard of 'bazaar restore' must not take a running cluster for a dead one.
+    for id in "${ids[@]}"; do
+      is_unreachable || ! replica_listens || replica_has '.health != null' ||
+        fail "replica $id runs, but cannot be asked for its orders; check the firewall and 'bazaar status', or stop it"
+    done
+    local orders
+    orders=$(count_orders)
+    # A run with this data has passed the guard and stopped the replicas, which now cannot be asked.
+    ! grep -qsxF "$source" "$begun" || consent+=(--discard-orders interrupted)
+    # This comes first, so that a corrupt backup or a lack of consent stops nothing.
     unpacked=$(mktemp -d "$bundles/unpacked.XXXXXX")
     local command=restore
     [ ! -d "$1" ] || command=recover
-    # The last line of its output recommends this script.
-    operator $command --data "$unpacked/data" -- "$@" | sed '$d'
+    operator $command --data "$unpacked/data" "${consent[@]}" -- "$@"
     after_failure='This run has stopped no replica. Run the command again.'
-    on_each 'copy the data' copy_data "${ids[@]}"
+    alive=("${ids[@]}")
+    on_majority 'copy the data' copy_data
+    [ ${#consent[@]} -gt 0 ] || [ "$(count_orders)" = "$orders" ] || fail "clients have traded during the copy. $after_failure"
     # No replica may run until all have the new data, or two clusters could give out the same order numbers.
     rm -f "$placed"
+    echo "$source" >"$begun"
     after_failure="The replicas of the hosts that are done cannot start until the restore is finished. Run the command again."
-    on_each 'stop the replica' stop_replica "${ids[@]}"
+    on_majority 'stop the replica' stop_replica
     after_failure='All replicas are stopped, and cannot start until the restore is finished. Run the command again.'
-    on_each 'replace the data' put_data "${ids[@]}"
-    echo "$source" >"$placed"
+    on_majority 'replace the data' put_data
+    printf '%s\n' "$source" "${alive[@]}" >"$placed"
     sync -f "$placed"
   fi
+  rm -f "$begun"
   after_failure='Run the command again. It then only starts the replicas.'
-  on_each 'start the replica' start_replica "${ids[@]}"
+  on_majority 'start the replica' start_replica
   operator ready --wait-s 120
+  for id in "${ids[@]}"; do
+    [[ " ${alive[*]} " = *" $id "* ]] ||
+      echo "warning: host $id was unreachable; see \"A machine that missed a restore\" in docs/guides/deploy.md" >&2
+  done
   # This comes first: without the record, nobody must be tempted to repeat the restore.
   echo 'succeeded; now read "After a restore" in docs/guides/backup.md'
   rm "$placed"
@@ -173,6 +268,7 @@ case ${1:-} in
       [ "$code" != 75 ] || fail "another run of this script is not finished"
       exit "$code"
     }
+    type -P jq >/dev/null || fail "jq is missing; install it with: sudo apt-get install jq"
     "$@"
     ;;
   -h | --help) usage ;;

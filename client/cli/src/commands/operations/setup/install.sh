@@ -10,7 +10,8 @@ allow='@ALLOW@'
 internal_ports='@PORTS@'
 
 processes="replica-$id $catalog frontend"
-units="bazaar-order-raft@$id ${catalog:+bazaar-catalog} bazaar-frontend"
+replica=bazaar-order-raft@$id
+other_units="${catalog:+bazaar-catalog} bazaar-frontend"
 
 fail() {
   echo "error: $*" >&2
@@ -72,6 +73,9 @@ for key in /etc/bazaar/certs/replica-*.key; do
     ! authorities certs/authority.pem | grep -qxF -e "$(authorities /etc/bazaar/certs/authority.pem)"; then
     fail "$key belongs to another host or cluster than this bundle; to replace it, move /etc/bazaar/certs away first"
   fi
+  if [ -s /etc/bazaar/revisions ] && ! grep -qxF "$(tail -n 1 /etc/bazaar/revisions)" revisions; then
+    fail "this host has newer tokens or settings than this bundle; use the current copy of the bundles"
+  fi
 done
 
 if [ -n "$package" ]; then
@@ -106,6 +110,8 @@ put() {
   install -D --owner="$1" --mode="$2" "$3" "/etc/bazaar/$3.new"
   mv "/etc/bazaar/$3.new" "/etc/bazaar/$3"
 }
+[ ! -e takes-backups ] || systemctl enable --now bazaar-backup.timer
+put root 644 revisions
 put root 644 certs/authority.pem
 for process in $processes; do
   put bazaar 600 "certs/$process.key"
@@ -128,8 +134,16 @@ if [ -z "$catalog" ]; then
   systemctl disable --now bazaar-catalog
   rm -f /etc/bazaar/certs/catalog.* certs/catalog.*
 fi
-systemctl enable $units
-if [ -e $needs_restart ]; then systemctl restart $units; else systemctl start $units; fi
+systemctl enable $replica $other_units
+if ! systemctl is-active --quiet $replica; then
+  rm -f /etc/bazaar/replica-needs-restart
+elif [ -e $needs_restart ]; then
+  # Only the operator's script can ask whether the quorum needs this replica, so the restart is left to it.
+  touch /etc/bazaar/replica-needs-restart
+  echo "replica $id still needs a restart"
+fi
+[ ! -e $needs_restart ] || systemctl restart $other_units
+systemctl start $replica $other_units
 rm -f $needs_restart
 # This is no error, because a restore can need an installation first.
 [ ! -e /var/lib/bazaar/restoring ] || echo "warning: replica $id stays stopped, because a restore is not finished; repeat it" >&2

@@ -41,7 +41,9 @@ use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role, leases::HolderStatus},
     config::ClusterConfig,
-    status::health::{Absence, ClusterHealth, ClusterState, ReplicaReport, assess, is_removed, newest_leader},
+    status::health::{
+        Absence, ClusterHealth, ClusterState, ReplicaReport, assess, can_restart, is_removed, newest_leader,
+    },
 };
 use clap::Args;
 use comfy_table::Cell;
@@ -88,6 +90,8 @@ pub struct ReplicaRow {
     absence: Option<Absence>,
     /// Whether the replica was removed from the cluster but still believes that it votes.
     pub removed: bool,
+    /// Whether the quorum can do without the replica. The deployment scripts read this.
+    pub can_restart: bool,
     /// The number of entries in the leader's log that the replica has not applied.
     pub lag_entries: Option<u64>,
     /// For how many milliseconds the replica has lacked an entry, according to the leader.
@@ -316,6 +320,7 @@ pub(crate) async fn collect(
     let rows = survey.replicas.iter().zip(&survey.reports).zip(&survey.digests);
     let rows = rows.map(async |((replica, report), digest)| {
         let mut row = ReplicaRow::new(report, replica.service().to_string(), leader_last);
+        row.can_restart = can_restart(&survey.reports, row.id);
         row.digest.clone_from(digest);
         row.lag_ms = survey.member(row.id).and_then(|member| member.lag_ms);
         if let Ok(health) = &report.health {
@@ -355,6 +360,7 @@ impl ReplicaRow {
             unreachable: report.health.as_ref().err().map(|why| why.reason().to_owned()),
             absence: report.health.as_ref().err().cloned(),
             removed: false,
+            can_restart: false,
             lag_entries: leader_last.zip(applied).map(|(leader, own)| leader.saturating_sub(own)),
             lag_ms: None,
             problem: None,

@@ -1,0 +1,100 @@
+//! Situations with exactly one fault, in which the driver knows what the cluster should report.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+
+use super::{
+    cluster::{Cluster, FRONTENDS, Node, bazaar},
+    dice::Dice,
+    faults::HEALTHY_SYNC,
+    rules::{calms_down, readiness, status},
+};
+use crate::kernel::call::{Call, Host, Impairment, Setting, Signal};
+
+const SAMPLES: usize = 5;
+const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// With one faulty host, a status that blames any process also names the faulty one.
+pub(super) async fn names_the_faulty_process(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
+    let (leader, _) = calms_down(cluster).await?;
+    let nodes = cluster.nodes();
+    let faulty = dice.pick(&[leader, dice.pick(&nodes), dice.pick(&nodes)]);
+    let host = faulty.host();
+    let impair = |impairment| [Call::Impair(0, links_between(faulty, &nodes), impairment), Call::Mend(0)];
+    let slow = dice.millis(200..1_500);
+    let (what, [begin, end]) = match dice.random(0..6) {
+        0 => ("is cut off", impair(Impairment::Cut)),
+        1 => ("loses packets", impair(Impairment::Loss(0.3))),
+        2 => ("has a slow network", impair(Impairment::Delay(slow / 2))),
+        3 => ("is frozen", [Signal::Pause, Signal::Resume].map(|signal| Call::Signal(host, signal))),
+        4 => ("has a slow disk", [2 * slow, HEALTHY_SYNC].map(|time| Call::Set(host, Setting::SyncTime(time)))),
+        _ => ("lacks CPU", [slow / 4, Duration::ZERO].map(|time| Call::Set(host, Setting::StallMax(time)))),
+    };
+    cluster.context.tell(format_args!("{faulty} {what}, and {leader} leads"));
+    begin.send().await?;
+    for _ in 0..SAMPLES {
+        sleep(SAMPLE_PAUSE).await;
+        let (_, sentence) = status(cluster).await?;
+        cluster.context.tell(format_args!("  {sentence}"));
+        // Saying who leads is no blame.
+        let findings = sentence.split_once("; ").map_or("", |(_, findings)| findings);
+        let is_named = |node: &Node| findings.contains(&name_in_status(*node));
+        let is_fair = is_named(&faulty) || !nodes.iter().any(is_named);
+        ensure!(is_fair, "{faulty} {what}, but the status blames only others: {sentence}");
+    }
+    cluster.context.count("diagnoses of one fault", 1);
+    end.send().await.map(drop)
+}
+
+fn name_in_status(node: Node) -> String {
+    match node {
+        Node::Replica(id) => format!("replica {id}"),
+        Node::Catalog => "catalog".into(),
+        Node::Frontend(_) => format!("frontend {}", node.host().ip()),
+    }
+}
+
+/// Both directions between `node` and each of `others`.
+fn links_between(node: Node, others: &[Node]) -> Vec<(Host, Host)> {
+    others.iter().flat_map(|other| [(node.host(), other.host()), (other.host(), node.host())]).collect()
+}
+
+/// A transfer away from a slow disk is reported as the success that it is.
+pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) -> Result<()> {
+    let (leader, _) = calms_down(cluster).await?;
+    let successor = if leader == Node::Replica(1) { 2 } else { 1 };
+    cluster.context.tell(format_args!("{leader} has a slow disk, and is to hand over to replica {successor}"));
+    Call::Set(leader.host(), Setting::SyncTime(Duration::from_secs(2))).send().await?;
+    let (code, output) = bazaar(cluster.context, &format!("members transfer {successor}")).await?;
+    ensure!(code == 0, "the transfer has failed: {output}");
+    cluster.context.count("transfers from slow disks", 1);
+    Call::Set(leader.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
+}
+
+/// A frontend fails the load balancer's probe while only it cannot trade, and passes it while nobody can.
+pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
+    let (leader, _) = calms_down(cluster).await?;
+    let [first, second] = FRONTENDS;
+    let replicas = &cluster.replicas;
+    let all_to = |others: &[Node]| replicas.iter().flat_map(|replica| links_between(*replica, others)).collect();
+    let (what, links, first_stays) = match dice.random(0..5) {
+        0 => ("the first frontend loses the leader", links_between(first, &[leader]), false),
+        1 => ("the first frontend loses all replicas", links_between(first, replicas), false),
+        2 => ("the first frontend loses everybody", links_between(first, &cluster.nodes()), false),
+        3 => ("the replicas lose each other", all_to(replicas), true),
+        _ => ("the replicas lose everybody", all_to(&cluster.nodes()), true),
+    };
+    cluster.context.tell(what);
+    Call::Impair(0, links, Impairment::Cut).send().await?;
+    for _ in 0..SAMPLES {
+        sleep(SAMPLE_PAUSE).await;
+        let probe = readiness(cluster, second, "").await;
+        ensure!(probe.is_ok(), "{what}, and {second} leaves the load balancer: {probe:?}");
+    }
+    let probe = readiness(cluster, first, "").await;
+    ensure!(probe.is_ok() == first_stays, "{what}, and the probe of {first} gets {probe:?}");
+    cluster.context.count("probes in partitions", 1);
+    Call::Mend(0).send().await.map(drop)
+}
