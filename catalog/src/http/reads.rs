@@ -154,7 +154,10 @@ pub(super) async fn list(
     )),
     extensions(("x-errors" = json!([READ_ERRORS]))),
 )]
-pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'static str), ApiFailure> {
+pub(super) async fn ready(
+    State(app): State<AppState>,
+    _validated: Query<ReadyQuery>,
+) -> Result<(StatusCode, &'static str), ApiFailure> {
     if let Some(problem) = app.replicas.directory().lasting_problem() {
         return Err(ApiFailure::new(ErrorKind::NoLeader, problem));
     }

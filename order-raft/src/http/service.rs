@@ -111,7 +111,7 @@ async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
     )),
     extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::NoQuorum]))),
 )]
-async fn ready(State(node): Shared) -> Response {
+async fn ready(State(node): Shared, _validated: Query<ReadyQuery>) -> Response {
     if node.health().ready {
         return (StatusCode::OK, "ready\n").into_response();
     }
