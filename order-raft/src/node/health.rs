@@ -78,10 +78,13 @@ impl Node {
             Some(self.why_no_leader())
         } else if self.log.unsynced_for() > STALL_MAX {
             Some("its disk does not complete writes".into())
-        } else if !self.condition.keeps_up() {
+        } else if self.condition.keeps_up() {
+            None
+        } else if self.condition.lacks_committed_entries() {
             Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
         } else {
-            None
+            // With long timeouts, a leader can be silent for many seconds before it counts as lost.
+            Some("it has had no recent heartbeat from the leader".into())
         }
     }
 

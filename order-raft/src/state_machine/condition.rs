@@ -75,6 +75,11 @@ impl Condition {
     pub(crate) fn keeps_up(&self) -> bool {
         self.progress().keeps_up(Instant::now())
     }
+
+    /// Whether the leader has reported a commit index that this follower has not applied yet.
+    pub(crate) fn lacks_committed_entries(&self) -> bool {
+        self.progress().awaited.is_some()
+    }
 }
 
 /// Measures how far a follower is behind, in time.
