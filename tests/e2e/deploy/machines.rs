@@ -169,7 +169,8 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         cat $MACHINES/*/*.pid >pids
         for n in 1 2 3; do ssh 10.0.0.$n systemctl start bazaar-order-raft@$n; done
         cat $MACHINES/*/*.pid | cmp pids
-        echo start >$MACHINES/3/fails
+        # A replica that fails to start does not keep the later ones from trading.
+        echo start >$MACHINES/2/fails
         says 'only starts the replicas' {restore}
         {shell}
         until bazaar buy GameStart 1 --key after-restore; do sleep 0.2; done
@@ -228,7 +229,7 @@ fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<
         format!("{before}refused '{reason}' bundles/deploy restore{sources}\nbundles/deploy restore{sources} $consent")
     };
     let undo = with_consent(&undo, "1 acknowledged order of cluster");
-    let survivor = with_consent(&survivor, "any orders after number 3");
+    let survivor = with_consent(&survivor, "any orders after number 4");
     as_operator(&format!(
         r#"{install}{shell}
         healthy() {{ until says Healthy bazaar status; do sleep 0.2; done; }}
@@ -246,6 +247,14 @@ fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<
         {undo}
         healthy
         bazaar order --key third
+
+        # An order that arrives after the guard has found nothing to lose.
+        rm orders.backup; bazaar backup orders.backup
+        mkfifo $MACHINES/1/before-stop
+        bazaar buy BoarCo 1 --key late >$MACHINES/1/before-stop &
+        says '1 acknowledged order of cluster' exits 1 {restore}
+        healthy
+        bazaar order --key late
 
         rm orders.backup; bazaar backup orders.backup
         echo backup=numbered >$MACHINES/1/dies

@@ -53,6 +53,8 @@ start() {
 }
 
 stop() {
+  # A test can act just before the next stop, while it holds this pipe open.
+  if [ -p "$MACHINE/before-stop" ]; then cat "$MACHINE/before-stop"; rm "$MACHINE/before-stop"; fi
   ! is_running || kill "-$1" "$(cat "$MACHINE/$unit.pid")"
   flock "$MACHINE/$unit.pid" true
 }

@@ -119,7 +119,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.bought("lost").await?;
 
     let restore = project.restore_with_consent().await?;
-    let interrupted = project.follow_until(&restore, |call| call.contains("\tstop\t"));
+    let interrupted = project.follow_until(&restore, |call| call.contains("\tstop\torder-1"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     for replica in ["order-1", "order-2", "order-3"] {
         project.start(replica).await?;
@@ -164,7 +164,7 @@ fn a_restore_under_compose_keeps_a_second_one_out_and_gives_advice_after_a_signa
           case $* in
             *--name*) mkdir "$CONTAINERS/restore" ;;
             rm*) rmdir "$CONTAINERS/restore" ;;
-            'compose stop'*) [ -n "${INNER:-}" ] || INNER=yes "$0" README.md || :; kill $$ ;;
+            'compose stop order'*) [ -n "${INNER:-}" ] || INNER=yes "$0" README.md || :; kill $$ ;;
           esac
         }
         export -f docker

@@ -13,10 +13,11 @@ install   Writes the bundles again from the files in $bundles/operator, which al
           It never restarts a replica that the quorum needs.
 restore   Replaces the cluster with a new one that has the orders of a backup, or of the data directories of stopped
           replicas. Each host keeps its old data under a name like /var/lib/bazaar/replica-1.~1~.
-          If acknowledged orders would be lost, it stops nothing, and says which --discard-orders to add at the end.
+          If acknowledged orders would be lost, it stops no replica, and says which --discard-orders to add at the end.
 
 Both stop at the first failure, and say which hosts are done. Then run the same command again, unless the restore has
-said 'succeeded'. A restore goes on without unreachable hosts, as long as a majority is left.
+said 'succeeded'. A restore goes on without unreachable hosts, as long as a majority is left. If one replica fails
+to start, it still starts the others.
 TEXT
 }
 
@@ -100,7 +101,13 @@ try_step() {
   (set -e; $step)
   local code=$?
   set -e
-  if [ $code = 0 ]; then survivors+=("$id"); else is_unreachable; fi
+  if [ $code != 0 ]; then
+    ! is_unreachable || return 0
+    # Any other step must succeed on every reachable host. But a replica that does not start must not keep the rest down.
+    [ "$step" = start_replica ] || return 1
+    not_started+=("$id")
+  fi
+  survivors+=("$id")
 }
 
 report() {
@@ -190,6 +197,8 @@ Each host keeps its old tokens until it is done."
 }
 
 copy_data() {
+  # An unreachable host fails here, and does not get the misleading hint below.
+  as_user true
   as_user cat /etc/bazaar/cluster.toml | cmp -s - "$config" ||
     fail "cannot confirm that host $id has $config; if that file has changed, run '$0 install' first"
   copy "$unpacked/data/replica-$id"
@@ -197,9 +206,11 @@ copy_data() {
   as_root "sh -ec 'rm -rf $new; mv $stage/replica-$id $new; chown -R bazaar: $new; sync -f $new; rmdir $stage'"
 }
 
+stop_frontend() { as_root systemctl stop bazaar-frontend; }
+start_frontend() { as_root systemctl start bazaar-frontend; }
 # While the file 'restoring' exists, systemd does not start a replica, not even after a reboot.
 stop_replica() { as_root "sh -ec 'touch $data/restoring; sync -f $data; systemctl stop bazaar-order-raft@$id'"; }
-start_replica() { as_root "sh -ec 'rm -f $data/restoring; sync -f $data; systemctl start bazaar-order-raft@$id'"; }
+start_replica() { as_root "sh -ec 'rm -f $data/restoring; sync -f $data; systemctl start bazaar-frontend bazaar-order-raft@$id'"; }
 put_data() { as_root "sh -ec 'mv -T --backup=numbered $data/replica-$id.incoming $data/replica-$id; sync -f $data'"; }
 
 restore() {
@@ -235,7 +246,14 @@ restore() {
     after_failure='This run has stopped no replica. Run the command again.'
     alive=("${ids[@]}")
     on_majority 'copy the data' copy_data
-    [ ${#consent[@]} -gt 0 ] || [ "$(count_orders)" = "$orders" ] || fail "clients have traded during the copy. $after_failure"
+    # Clients may have traded since the guard asked. Without the frontends they cannot, so a second check is final.
+    after_failure='Frontends may be stopped. Run the command again, or cancel on each host with: systemctl start bazaar-frontend'
+    on_majority 'stop the frontend' stop_frontend
+    rm -rf "$unpacked/data"
+    if [ "$(count_orders)" != "$orders" ] && ! operator $command --data "$unpacked/data" "${consent[@]}" -- "$@" >/dev/null; then
+      on_majority 'start the frontend' start_frontend
+      fail 'clients have traded during the copy; this run has stopped no replica'
+    fi
     # No replica may run until all have the new data, or two clusters could give out the same order numbers.
     rm -f "$placed"
     echo "$source" >"$begun"
@@ -248,7 +266,9 @@ restore() {
   fi
   rm -f "$begun"
   after_failure='Run the command again. It then only starts the replicas.'
+  not_started=()
   on_majority 'start the replica' start_replica
+  [ ${#not_started[@]} = 0 ] || fail "cannot start the replica on these hosts: ${not_started[*]}. $after_failure"
   operator ready --wait-s 120
   for id in "${ids[@]}"; do
     [[ " ${alive[*]} " = *" $id "* ]] ||
