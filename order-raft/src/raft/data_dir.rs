@@ -27,7 +27,7 @@ use super::{
 /// The kind of directory that the marker file `BAZAAR` names. It keeps a replica from opening another program's data.
 pub const DATA_KIND: &str = "order-replica";
 /// The version of the layout and the records of a data directory. The marker file and every backup state it.
-pub const DATA_FORMAT: u32 = 9;
+pub const DATA_FORMAT: u32 = 10;
 
 /// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";

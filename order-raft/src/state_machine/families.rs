@@ -1,8 +1,8 @@
 //! The column families of the state's database: RocksDB's name for tables that are stored and tuned separately.
 
-/// The column family that maps a big-endian order number to its [`bazaar_shop::Order`].
+/// The column family for the orders: see [`super::order_rows`].
 pub const ORDERS: &str = "orders";
-/// The column family that maps the hash of an idempotency key to its stored outcome.
+/// The column family that maps a [`bazaar_shop::values::StoredKey`] to its outcome.
 pub const OUTCOMES: &str = "outcomes";
 /// The column family that maps the name of a stock to the [`bazaar_shop::Stock`].
 pub const STOCKS: &str = "stocks";

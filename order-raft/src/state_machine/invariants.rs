@@ -26,6 +26,7 @@ use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
 
 use super::{
     families::{ORDERS, ROWS, STOCKS},
+    order_rows::OrderRow,
     store::StateDb,
 };
 use crate::raft::fault::Fault;
@@ -127,7 +128,9 @@ impl Pass<'_> {
     /// share of the two values. Returns how many rows were checked for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
         // The empty prefix `&[]` selects all rows of a column family.
-        self.scan(ORDERS, &[], bazaar_shop::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
+        self.scan(ORDERS, &[], codec::decode, |_, row: OrderRow| {
+            row.iter().try_for_each(|record| self.order(&self.db.decoded(ORDERS, codec::decode(record))?, &mut add))
+        })?;
         self.scan(STOCKS, &[], bazaar_shop::codec::decode, |_, stock: Stock| {
             add(Subject::Held(stock.name), stock.held.into(), 0);
             Ok(())

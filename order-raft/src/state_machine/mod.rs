@@ -9,6 +9,7 @@
 //! [`ReplicatedState`] is the centre. It keeps the stocks and the open holds in memory, and everything in a RocksDB
 //! database ([`store`]). In a running replica, only openraft applies entries to it, through the [`adapter`].
 //!
+//! - [`order_rows`] packs orders into rows.
 //! - `reads.rs` answers queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
 //!   `index.rs` finds them by stock or by account.
 //! - [`recent`] remembers which stocks the newest entries have changed, for the catalog.
@@ -41,6 +42,7 @@ mod feed;
 mod index;
 pub mod invariants;
 mod options;
+pub mod order_rows;
 mod reads;
 pub mod recent;
 pub mod salvage;
@@ -339,7 +341,7 @@ impl ReplicatedState {
     /// for an operation that ends an open hold, which still needs an entry. Also returns the log index that must be
     /// released before these decisions are sent.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
-        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized().hashed()).collect();
+        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized().stored()).collect();
         let db = self.flush_db()?;
         let mut decisions = Vec::with_capacity(operations.len());
         for (operation, stored) in operations.iter().zip(db.outcomes(&keys)?) {

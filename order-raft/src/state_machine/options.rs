@@ -13,7 +13,7 @@ use crate::raft::fault::Fault;
 
 pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const WRITE_BUFFERS_MAX: i32 = 3;
-/// RocksDB compacts a column family once it has this many new files. Hashed keys are spread over the whole key range,
+/// RocksDB compacts a column family once it has this many new files. Random keys are spread over the whole key range,
 /// so each compaction rewrites the entire first level, and should be rare. Bloom filters keep lookups fast despite the
 /// many files.
 const NEW_FILES_MAX: i32 = 8;

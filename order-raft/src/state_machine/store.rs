@@ -18,9 +18,10 @@ use bazaar_shop::{
     codec::{self, DecodeError},
     digest::{Digest, StocksChecksum},
     order::StoredOutcome,
-    values::KeyHash,
+    values::StoredKey,
     version::NEWEST,
 };
+use bytes::Bytes;
 use rocksdb::{
     ColumnFamily, DB, Direction, FlushOptions, IteratorMode, ReadOptions, Snapshot, WriteBatch,
     checkpoint::Checkpoint,
@@ -38,6 +39,7 @@ use crate::{
     state_machine::{
         families::{FAMILIES, META, ORDERS, OUTCOMES, ROWS, STOCKS},
         options::{open_to_read, open_writable},
+        order_rows::{self, GROUP_ORDERS, OrderRow},
     },
 };
 
@@ -361,11 +363,13 @@ impl StateDb {
 
     /// The outcome of the operation with this idempotency key; `None` if the key is new.
     pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, Fault> {
-        self.read(OUTCOMES, &key.hashed())
+        self.read(OUTCOMES, &key.stored().to_bytes())
     }
 
+    /// The order with this number, if it exists.
     pub fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
-        self.read(ORDERS, &number.to_be_bytes())
+        let record = order_rows::find(number, |key| self.read(ORDERS, key))?;
+        record.map(|record| self.decode(ORDERS, &record)).transpose()
     }
 
     /// Reads at most `limit` orders whose numbers are higher than `after`, in order.
@@ -379,14 +383,23 @@ impl StateDb {
     }
 
     /// Like [`Self::orders_from`], but yields the encoded records, over which the digest is computed.
-    fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, Fault>> {
+    fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Bytes, Fault>> {
         let first = after.saturating_add(1).to_be_bytes();
         // Bypass the cache: the index reads every order once, which would evict the bloom filters that trades need.
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let rows =
             self.db().iterator_cf_opt(self.family(ORDERS), options, IteratorMode::From(&first, Direction::Forward));
-        rows.map(|row| row.map(|(_, value)| value).map_err(|error| self.failed(ORDERS, &error)))
+        let rows =
+            rows.map(|row| self.decode::<OrderRow>(ORDERS, &row.map_err(|error| self.failed(ORDERS, &error))?.1));
+        rows.enumerate().flat_map(move |(position, row)| match row {
+            Ok(records) => {
+                // If the first row is shared, it starts with its group, which may be before the first wanted order.
+                let unwanted = if position == 0 && records.len() > 1 { after % GROUP_ORDERS } else { 0 };
+                records.into_iter().skip(unwanted as usize).map(Ok).collect()
+            }
+            Err(fault) => vec![Err(fault)],
+        })
     }
 
     /// The digest over the orders 1 to `number`, or `None` if there are not that many.
@@ -492,17 +505,18 @@ impl StateDb {
 impl Store for StateDb {
     type Error = Fault;
 
-    /// Looks up the stored outcome for each hashed idempotency key, in the order of `keys`; `None` for a new key.
-    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
+    /// Looks up the stored outcome for each key, in the order of `keys`; `None` for a new key.
+    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         // RocksDB's batched lookup takes long to set up, so a single key gets a plain read.
         if let [key] = keys {
-            return Ok(vec![self.read(OUTCOMES, key)?]);
+            return Ok(vec![self.read(OUTCOMES, &key.to_bytes())?]);
         }
         // Sort the keys here, which is faster than in RocksDB. Each key keeps its position in `keys`.
-        let mut sorted: Vec<(KeyHash, usize)> = keys.iter().copied().zip(0..).collect();
-        sorted.sort_unstable_by_key(|(key, _)| u128::from_be_bytes(*key));
+        let mut sorted: Vec<(StoredKey, usize)> = keys.iter().copied().zip(0..).collect();
+        sorted.sort_unstable();
+        let encoded: Vec<_> = sorted.iter().map(|(key, _)| key.to_bytes()).collect();
         let is_sorted = true;
-        let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), sorted.iter().map(|(key, _)| key), is_sorted);
+        let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), &encoded, is_sorted);
         let mut outcomes = vec![None; sorted.len()];
         for ((_, position), bytes) in sorted.iter().zip(found) {
             let bytes = bytes.map_err(|error| self.failed(OUTCOMES, &error))?;
@@ -550,17 +564,16 @@ pub fn put_rows(
         put(META, LAST_BASKET_KEY, &codec::encode(&state.last_basket));
         put(META, OTHER_EVENTS_KEY, &codec::encode(&state.other_events));
     }
-    for (number, record) in &changes.orders {
-        put(ORDERS, &number.to_be_bytes(), record);
+    for (key, row) in order_rows::pack(&changes.orders) {
+        put(ORDERS, &key, &row);
     }
-    let mut outcomes: Vec<_> =
-        changes.outcomes.iter().map(|(key, outcome)| (u128::from_be_bytes(*key), outcome)).collect();
+    let mut outcomes: Vec<_> = changes.outcomes.iter().map(|(key, outcome)| (*key, outcome)).collect();
     outcomes.sort_unstable_by_key(|(key, _)| *key);
     let mut record = Vec::new();
     for (key, outcome) in outcomes {
         record.clear();
         codec::encode_into(&mut record, outcome);
-        put(OUTCOMES, &key.to_be_bytes(), &record);
+        put(OUTCOMES, &key.to_bytes(), &record);
     }
     let mut stocks: Vec<_> = changes.stocks.iter().collect();
     stocks.sort();

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The value of the header `Upgrade`. Raise its number when programs can no longer read each other's messages.
-const PROTOCOL: &str = "bazaar-link/10";
+const PROTOCOL: &str = "bazaar-link/11";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;

@@ -9,7 +9,7 @@ use crate::{
     Command, Order,
     codec::{self, DecodeError},
     order::{Decision, StoredOutcome},
-    values::KeyHash,
+    values::StoredKey,
 };
 
 /// The whole state of a shop. The [introduction of this crate](crate) shows how to use it.
@@ -28,7 +28,7 @@ impl MemoryShop {
         let mut applier = Applier::new(&mut self.state, &self.store);
         let decisions = applier.apply(self.applied, command)?.decisions;
         let changes = applier.changes;
-        self.store.orders.extend(changes.orders);
+        self.store.orders.extend(changes.orders.into_iter().map(|order| (order.number, order.record)));
         self.store.outcomes.extend(changes.outcomes);
         for (key, record) in changes.rows {
             match record {
@@ -44,14 +44,14 @@ impl MemoryShop {
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     orders: HashMap<u64, Vec<u8>>,
-    outcomes: HashMap<KeyHash, StoredOutcome>,
+    outcomes: HashMap<StoredKey, StoredOutcome>,
     rows: HashMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Store for MemoryStore {
     type Error = Damaged;
 
-    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Damaged> {
+    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Damaged> {
         Ok(keys.iter().map(|key| self.outcomes.get(key).cloned()).collect())
     }
 

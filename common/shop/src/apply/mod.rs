@@ -66,7 +66,7 @@ use crate::{
     feed::{EventType, OtherEvent, Progress, UnitChange},
     inventory::{AccountPosition, Balances, decide_listing},
     order::{Decision, StoredOutcome},
-    values::{KeyHash, NameMap},
+    values::{NameMap, StoredKey},
     version::ClusterVersion,
 };
 
@@ -108,7 +108,7 @@ pub trait Store {
 
     /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
     /// together faster than one by one.
-    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Self::Error>;
+    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Self::Error>;
 
     /// The order with this number, if it exists.
     fn order(&self, number: u64) -> Result<Option<Order>, Self::Error>;
@@ -168,16 +168,26 @@ impl fmt::Debug for AppliedState {
 /// The records that applied entries have produced. The store must write all of them in one atomic step.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// New orders: number and encoded record.
-    pub orders: Vec<(u64, Vec<u8>)>,
-    /// The outcomes of new idempotency keys, by the hash of the key.
-    pub outcomes: HashMap<KeyHash, StoredOutcome, RandomState>,
+    /// New orders, with consecutive numbers.
+    pub orders: Vec<NewOrder>,
+    /// The outcomes of new idempotency keys.
+    pub outcomes: HashMap<StoredKey, StoredOutcome, RandomState>,
     /// The changed stocks of each entry, in name order.
     pub stocks: Vec<StockName>,
     /// Records by their keys in [`rows`]. `None` deletes a row.
     pub rows: HashMap<Vec<u8>, Option<Vec<u8>>>,
     /// Digests to store, by order number.
     pub digests: Vec<(u64, Digest)>,
+}
+
+/// An order that is ready to be stored.
+#[derive(Debug)]
+pub struct NewOrder {
+    pub number: u64,
+    /// The index of the log entry that made the order.
+    pub log_index: u64,
+    /// The encoded [`Order`].
+    pub record: Vec<u8>,
 }
 
 /// The result of one entry.
@@ -235,7 +245,7 @@ impl<'a, S: Store> Applier<'a, S> {
         // Quotes and spaces around a key are not part of it.
         let keys: Vec<IdempotencyKey> =
             command.operations.iter().map(|operation| operation.key().normalized()).collect();
-        let hashes: Vec<KeyHash> = keys.iter().map(IdempotencyKey::hashed).collect();
+        let hashes: Vec<StoredKey> = keys.iter().map(IdempotencyKey::stored).collect();
         let stored = self.stored.outcomes(&hashes)?;
         assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
         self.changes.outcomes.reserve(stored.len());
@@ -281,7 +291,7 @@ impl<'a, S: Store> Applier<'a, S> {
     fn decide_once(
         &mut self,
         operation: &Operation,
-        (key, hash): (&IdempotencyKey, KeyHash),
+        (key, hash): (&IdempotencyKey, StoredKey),
         stored: Option<StoredOutcome>,
     ) -> Result<Decision, S::Error> {
         // Look first at the outcomes that are not written yet, such as those of earlier operations in this entry.
@@ -408,8 +418,8 @@ impl<'a, S: Store> Applier<'a, S> {
 
     /// Reads an order like [`Store::order`], but looks first at the orders that are not written yet.
     fn order(&self, number: u64) -> Result<Option<Order>, S::Error> {
-        match self.changes.orders.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].1).expect("it was encoded here"))),
+        match self.changes.orders.binary_search_by_key(&number, |order| order.number) {
+            Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].record).expect("it was encoded here"))),
             Err(_) => self.stored.order(number),
         }
     }
@@ -462,7 +472,7 @@ impl<'a, S: Store> Applier<'a, S> {
         if order.number.is_multiple_of(DIGEST_EVERY_ORDERS) {
             self.changes.digests.push((order.number, digest));
         }
-        self.changes.orders.push((order.number, record));
+        self.changes.orders.push(NewOrder { number: order.number, log_index: self.index, record });
         let Order { number, stock_version, price, time, .. } = *order;
         Decision::Ordered { number, stock_version, price, time }
     }

@@ -36,7 +36,7 @@ pub fn numbered(kind: u8, number: u64) -> Vec<u8> {
 
 /// The key of the row that lists the rejected lines of the request with this idempotency key.
 pub fn rejected(key: &IdempotencyKey) -> Vec<u8> {
-    [&[REJECTED][..], &key.hashed()].concat()
+    [&[REJECTED][..], &key.stored().to_bytes()].concat()
 }
 
 /// The prefix that the keys of all positions of an account share.

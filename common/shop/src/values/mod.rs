@@ -12,6 +12,8 @@ mod json_text;
 mod name_map;
 mod names;
 pub(crate) mod open_enum;
+#[cfg(feature = "internal")]
+mod stored_key;
 mod total;
 
 use std::{
@@ -27,6 +29,8 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 #[cfg(feature = "internal")]
 pub use self::name_map::NameMap;
+#[cfg(feature = "internal")]
+pub use self::stored_key::StoredKey;
 pub use self::{
     json_text::json_text,
     names::{AccountId, StockName},
@@ -40,9 +44,6 @@ const SCOPE_END: char = '\u{1f}';
 /// The prefix of the placeholder that a client sees in place of another client's key. The order's number follows it. A
 /// hash of the key would not do, because it would let clients test guesses.
 const HIDDEN: &str = "hidden:";
-
-/// The hash of an idempotency key, under which the key's outcome is stored. See [`IdempotencyKey::hashed`].
-pub type KeyHash = [u8; 16];
 
 /// The error for a value that fails validation. Its message says which values are valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -139,11 +140,11 @@ impl IdempotencyKey {
         Self::new(text).or_else(|invalid| Self::new(&unquote(text).ok_or(invalid)?))
     }
 
-    /// The hash under which the outcome of this key is stored. It has 128 bits of BLAKE3, so nobody can find a second
-    /// key for another client's outcome, and a trillion keys collide by chance with a probability of 10^-15.
+    /// The key under which this key's outcome is stored. Call it on a [normalized](Self::normalized) key.
     #[cfg(feature = "internal")]
-    pub fn hashed(&self) -> KeyHash {
-        *blake3::hash(self.0.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
+    pub fn stored(&self) -> StoredKey {
+        let sent = self.as_str().split_once(SCOPE_END).map_or(self.as_str(), |(_scope, sent)| sent);
+        StoredKey::new(self.as_str(), sent)
     }
 
     /// Puts the name of the client's token before the key, so that equal keys of different clients do not collide.

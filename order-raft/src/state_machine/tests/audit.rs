@@ -59,7 +59,7 @@ fn change<T: Serialize + DeserializeOwned>(db: &StateDb, key: &[u8], edit: impl 
 fn change_order(db: &StateDb, number: u64, edit: impl FnOnce(&mut Order)) {
     let mut order = db.order(number).unwrap().unwrap();
     edit(&mut order);
-    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), bazaar_shop::codec::encode(&order)).unwrap();
+    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), codec::encode(&vec![codec::encode(&order)])).unwrap();
 }
 
 fn without(key: &[u8]) -> Vec<String> {

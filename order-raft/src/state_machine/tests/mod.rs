@@ -4,6 +4,7 @@ mod audit;
 mod baskets;
 mod costs;
 mod events;
+mod layout;
 mod limits;
 mod shop;
 pub(crate) mod shown;

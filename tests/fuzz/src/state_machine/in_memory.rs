@@ -11,6 +11,7 @@ use bazaar_order_raft::{
         apply_entry,
         families::{META, ORDERS, OUTCOMES, ROWS, STOCKS},
         index_of,
+        order_rows::{self, OrderRow},
         recent::RecentChanges,
         store::{
             LAST_APPLIED_KEY, LAST_BASKET_KEY, LastApplied, OTHER_EVENTS_KEY, Row, TIME_PEAK_KEY, TOTALS_KEY,
@@ -25,7 +26,7 @@ use bazaar_shop::{
     digest::{Digest, StocksChecksum},
     inventory::Stock,
     order::{Decision, StoredOutcome},
-    values::KeyHash,
+    values::StoredKey,
 };
 use serde::de::DeserializeOwned;
 
@@ -50,13 +51,13 @@ impl Rows {
 impl Store for Rows {
     type Error = Fault;
 
-    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
-        Ok(keys.iter().map(|key| self.read(OUTCOMES, key)).collect())
+    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
+        Ok(keys.iter().map(|key| self.read(OUTCOMES, &key.to_bytes())).collect())
     }
 
     fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
-        let record = self.0.get(&(ORDERS, number.to_be_bytes().to_vec()));
-        Ok(record.map(|record| bazaar_shop::codec::decode(record).expect("a stored record can be decoded")))
+        let record = order_rows::find::<Fault>(number, |key| Ok(self.read(ORDERS, key)))?;
+        Ok(record.map(|record| codec::decode(&record).expect("a stored record can be decoded")))
     }
 
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
@@ -143,11 +144,12 @@ impl Replica for InMemory {
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {
-        self.rows.read(OUTCOMES, &key.hashed())
+        self.rows.read(OUTCOMES, &key.stored().to_bytes())
     }
 
     fn orders(&self) -> Vec<Order> {
-        self.rows.of_family(ORDERS)
+        let records = self.rows.of_family::<OrderRow>(ORDERS).concat();
+        records.iter().map(|record| codec::decode(record).expect("a stored record can be decoded")).collect()
     }
 
     /// Starts at the nearest stored digest, as the database does.
@@ -155,7 +157,7 @@ impl Replica for InMemory {
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start = if stored == 0 { Digest::default() } else { self.rows.read(META, &digest_key(stored))? };
         (stored + 1..=number).try_fold(start, |digest, next| {
-            Some(digest.extended_by_record(self.rows.0.get(&(ORDERS, next.to_be_bytes().to_vec()))?))
+            Some(digest.extended(&self.rows.order(next).expect("a map does not fail")?))
         })
     }
 

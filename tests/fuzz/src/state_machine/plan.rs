@@ -103,8 +103,15 @@ pub(super) fn keys() -> impl Iterator<Item = IdempotencyKey> {
 }
 
 fn numbered(number: usize) -> IdempotencyKey {
-    // The last key has the maximum length.
-    let text = if number + 1 == KEYS { "k".repeat(255) } else { format!("k{number}") };
+    let text = if number + 1 == KEYS {
+        // The maximum length.
+        "k".repeat(255)
+    } else if number.is_multiple_of(2) {
+        format!("k{number}")
+    } else {
+        // These begin like a UUIDv7, and several have the same timestamp.
+        format!("{:08}-0000-7{number}", number % 3)
+    };
     text.parse().expect("a valid key")
 }
 

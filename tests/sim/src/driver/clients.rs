@@ -216,7 +216,12 @@ impl<'a> Clients<'a> {
 
     fn new_key(&self) -> String {
         self.keys.update(|keys| keys + 1);
-        format!("key-{}", self.keys.get())
+        Self::key(self.keys.get())
+    }
+
+    /// Every other key begins like a UUIDv7, because those are stored apart from the rest.
+    fn key(number: u64) -> String {
+        if number.is_multiple_of(2) { format!("key-{number}") } else { format!("{number:08}-0000-7") }
     }
 
     fn new_write(&self, path: impl Into<String>, body: Value) -> Write {
@@ -334,7 +339,7 @@ impl<'a> Clients<'a> {
             0 => format!("/orders?after={}&limit=10", number - 1),
             // Old orders are in files, which may be damaged.
             1 => format!("/orders/{}", self.dice.random(1..=number)),
-            2 => format!("/orders/by-key/key-{}", self.recent(self.keys.get(), 5)),
+            2 => format!("/orders/by-key/{}", Self::key(self.recent(self.keys.get(), 5))),
             _ => format!("/orders/{number}"),
         }
     }
