@@ -1,8 +1,8 @@
-"""A pretended payment provider. Like a real one, it has its own records and makes one payment for each key. After each
-change of a payment it sends the shop a notice, again and again until the shop acknowledges it.
+"""A fake payment provider, and the shop's record of each payment. After each change of a payment, the provider sends the
+shop a notice (a webhook), again and again until the shop acknowledges it.
 
-The checkout needs `Payment`, `create_payment`, `close_unpaid` and `refund`. Replace them with calls of your provider. The
-example shop also plays the provider's page and its notices, so there a page is just the id of its payment.
+In a real shop, `create_payment`, `close_unpaid` and `refund` also call your provider, while the other functions need
+only your database. The example shop also plays the provider's page, so here a page is just the id of its payment.
 """
 
 import json
@@ -14,12 +14,20 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import datetime
+from decimal import Decimal
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
+from stock_bazaar.types import Basket
+
 # The status is 'open' until the customer pays. A declined card does not close the page, so 'declined' is open too.
-SCHEMA = """CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, key TEXT UNIQUE, cents INTEGER, metadata TEXT,
-    closes REAL, status TEXT DEFAULT 'open', notice_due REAL, notice_pause REAL DEFAULT 1)"""
+SCHEMA = """CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, account TEXT, attempt TEXT, basket INTEGER,
+    cents INTEGER, hold TEXT, closes REAL, status TEXT DEFAULT 'open', claimed INTEGER, notice_due REAL,
+    notice_pause REAL DEFAULT 1, UNIQUE (account, attempt))"""
+ATTEMPTS_SCHEMA = "CREATE TABLE IF NOT EXISTS attempts (account TEXT, attempt TEXT, cart TEXT, UNIQUE (account, attempt))"
+# A restored cluster reuses basket ids, so the id alone does not identify a hold.
+SAME_HOLD = "basket = ? AND json_extract(hold, '$.reference') = ?"
 file = Path("payments.sqlite")
 
 
@@ -32,28 +40,61 @@ def run_sql(file: Path, sql: str, *values: object) -> list[Any]:
 @dataclass(frozen=True)
 class Payment:
     id: str
+    basket: int
     cents: int
-    metadata: dict[str, str]
+    hold: Basket  # The basket as it was when the page was made.
     closes: float  # In seconds since 1970.
     status: str  # "open", "declined", "paid" or "refunded".
+    claimed: bool | None  # The result of `claim`, once there is one.
 
     @property
     def paid(self) -> bool:
         return self.status == "paid"
 
+    @property
+    def page(self) -> str:
+        return self.id
 
-def create_payment(key: str, cents: int, metadata: dict[str, str], closes: datetime) -> str:
-    """Makes one payment for each key, and charges nothing. Returns its page, which here is just its id."""
+    def covers(self, basket: Basket) -> bool:
+        """Whether the basket has the goods and prices that the page showed. Another cart can have the same total."""
+        goods = itemgetter("name", "quantity", "price")
+        return sorted(map(goods, basket["lines"])) == sorted(map(goods, self.hold["lines"]))
+
+
+def cart_of(account: str, attempt: str, replaces: str) -> str:
+    """Records an attempt, and returns the id of its cart: the first of the attempts that have replaced each other."""
+    run_sql(file, ATTEMPTS_SCHEMA)
+    earlier = run_sql(file, "SELECT cart FROM attempts WHERE account = ? AND attempt = ?", account, replaces)
+    sql = "INSERT INTO attempts VALUES (?, ?, ?) ON CONFLICT (account, attempt) DO UPDATE SET cart = cart RETURNING cart"
+    return str(run_sql(file, sql, account, attempt, earlier[0][0] if earlier else attempt)[0][0])
+
+
+def create_payment(attempt: str, cents: int, hold: Basket, closes: datetime) -> str:
+    """Makes one payment for each attempt, and charges nothing. Returns its page, which here is just its id."""
+    sql = """INSERT INTO payments (id, account, attempt, basket, cents, hold, closes) VALUES (?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT (account, attempt) DO UPDATE SET id = id RETURNING id"""
+    id, saved = f"pay_{secrets.token_hex(32)}", json.dumps(hold, default=float)
+    deadline = closes.timestamp() if hold["state"] == "held" else 0
+    return str(run_sql(file, sql, id, hold["account"], attempt, hold["id"], cents, saved, deadline)[0][0])
+
+
+def find_payment(account: str, attempt: str) -> Payment | None:
     run_sql(file, SCHEMA)
-    sql = "INSERT OR IGNORE INTO payments (id, key, cents, metadata, closes) VALUES (?, ?, ?, ?, ?)"
-    run_sql(file, sql, f"pay_{secrets.token_hex(32)}", key, cents, json.dumps(metadata), closes.timestamp())
-    return str(run_sql(file, "SELECT id FROM payments WHERE key = ?", key)[0][0])
+    rows = run_sql(file, "SELECT id FROM payments WHERE account = ? AND attempt = ?", account, attempt)
+    return get(rows[0][0]) if rows else None
 
 
-def close_unpaid(key: str) -> bool:
-    """Closes the page of this payment, if there is one. Returns False if the customer has paid there."""
-    run_sql(file, SCHEMA)
-    return ("paid",) not in run_sql(file, "UPDATE payments SET closes = 0 WHERE key = ? RETURNING status", key)
+def close_unpaid(hold: Basket, keep: str) -> bool:
+    """Closes the pages of a hold, except that of the attempt `keep`. Returns False if one of them is paid."""
+    sql = f"UPDATE payments SET closes = 0 WHERE {SAME_HOLD} AND attempt != ? RETURNING status"
+    return ("paid",) not in run_sql(file, sql, hold["id"], hold["reference"], keep)
+
+
+def claim(payment: Payment, valid: bool) -> bool:
+    """Gives the basket to a valid payment, unless another paid one has it. Later calls return the first result."""
+    taken = f"SELECT 1 FROM payments WHERE {SAME_HOLD} AND claimed AND status = 'paid'"
+    sql = f"UPDATE payments SET claimed = coalesce(claimed, ? AND NOT EXISTS ({taken})) WHERE id = ? RETURNING claimed"
+    return bool(run_sql(file, sql, valid, payment.basket, payment.hold["reference"], payment.id)[0][0])
 
 
 def refund(payment: Payment) -> None:
@@ -63,9 +104,9 @@ def refund(payment: Payment) -> None:
 
 
 def get(id: str) -> Payment:
-    sql = "SELECT cents, metadata, closes, status FROM payments WHERE id = ?"
-    [(cents, metadata, closes, status)] = run_sql(file, sql, id)
-    return Payment(id, cents, json.loads(metadata), closes, status)
+    sql = "SELECT basket, cents, hold, closes, status, claimed FROM payments WHERE id = ?"
+    [(basket, cents, hold, closes, status, claimed)] = run_sql(file, sql, id)
+    return Payment(id, basket, cents, json.loads(hold, parse_float=Decimal), closes, status, claimed)
 
 
 def pay(id: str, card: str = "good", delay_seconds: float = 0) -> None:
@@ -74,11 +115,10 @@ def pay(id: str, card: str = "good", delay_seconds: float = 0) -> None:
     run_sql(file, sql, "declined" if card == "declined" else "paid", time.time() + delay_seconds, id, time.time())
 
 
-def notify(receiver: Callable[[Payment], object], only: str | None = None) -> None:
-    """Delivers the notices that are due, or only that of one payment. A receiver acknowledges by returning."""
+def notify(receiver: Callable[[Payment], object]) -> None:
+    """Delivers the notices that are due. A receiver acknowledges by returning."""
     run_sql(file, SCHEMA)
-    sql = "SELECT id FROM payments WHERE notice_due <= ? AND id = coalesce(?, id)"
-    for (id,) in run_sql(file, sql, time.time(), only):
+    for (id,) in run_sql(file, "SELECT id FROM payments WHERE notice_due <= ?", time.time()):
         payment = get(id)
         try:
             receiver(payment)

@@ -6,9 +6,7 @@ shop itself only records whose payment it is, and whether the customer has asked
 
 import logging
 import time
-from contextlib import suppress
 from dataclasses import dataclass
-from decimal import Decimal
 from pathlib import Path
 
 import checkout
@@ -31,15 +29,16 @@ class Purchase:
 
     @property
     def state(self) -> str:
-        """What the customer sees: held, paying, sold, returning or ended."""
+        """What the customer sees: held, closed (still reserved, but not payable on this page), paying, sold, returning or ended."""
         if self.refund == "asked":
             return "returning"
         if self.payment.status in ("open", "declined"):
-            return "held" if self.basket["state"] == "held" and time.time() < self.payment.closes else "ended"
+            if self.basket["state"] != "held":
+                return "ended"
+            return "held" if time.time() < self.payment.closes and self.payment.covers(self.basket) else "closed"
         if not self.payment.paid:
             return "ended"
-        total = Decimal(self.payment.metadata["total"])
-        return "sold" if self.basket["state"] == "confirmed" and self.basket["total"] == total else "paying"
+        return "sold" if self.basket["state"] == "confirmed" and self.payment.claimed else "paying"
 
 
 class Purchases:
@@ -49,19 +48,16 @@ class Purchases:
 
     def reserve(self, attempt: str, account: str, quantity: int, replaces: str) -> None:
         """Holds the tickets, and makes a payment for them. Raises `Rejected` if they cannot be held."""
-        if payment := checkout.start_purchase(attempt, {STOCK: quantity}, account, replaces):
-            run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
+        payment = checkout.start_purchase(attempt, {STOCK: quantity}, account, replaces)
+        run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
 
     def receive(self, payment: Payment) -> None:
         """Handles a notice of the provider. If this raises an error, the notice comes again."""
         checkout.finish_purchase(payment)
-        # Whoever has refunded the payment, its tickets go back on sale.
-        if payment.status == "refunded":
-            id = self._basket_of(payment)["id"]
-            # End the hold first. Otherwise a worker that still takes the payment for paid could confirm it afterwards.
-            with suppress(Rejected):
-                checkout.bazaar.cancel_basket(id)
-            if not self._return_tickets(payment):
+        # Whoever has refunded the payment, the tickets that it bought go back on sale. But a basket can have several
+        # payments, and the refund of a duplicate must not take the tickets of another one.
+        if payment.status == "refunded" and payments.claim(payment, valid=False):
+            if self._has_bought(payment) and not self._return_tickets(payment):
                 logging.warning("payment %s is refunded, but its tickets were sold on; settle it by hand", payment.id)
 
     def ask_for_refund(self, purchase: Purchase) -> None:
@@ -91,10 +87,22 @@ class Purchases:
                 logging.warning("the basket of payment %s is lost; settle the payment by hand", id)
         return purchases
 
+    def _has_bought(self, payment: Payment) -> bool:
+        """Repeats the checkout's confirmation. Only reading its result would miss one that is still in flight."""
+        id = self._basket_of(payment)["id"]
+        try:
+            checkout.bazaar.confirm_basket(id, {"total": payment.hold["total"]}, key=f"confirm/{payment.id}")
+        except Rejected as error:
+            if error.kind == "forbidden":
+                raise
+            return False
+        return True
+
     def _take_back(self, attempt: str, payment: Payment) -> None:
         try:
             are_back = self._return_tickets(payment)
             if are_back:
+                logging.warning("refunding payment %s: the customer has returned the tickets", payment.id)
                 payments.refund(payment)
             outcome = "done" if are_back else "refused"
             run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)
@@ -117,8 +125,8 @@ class Purchases:
         return all(order.get("returned") == order["quantity"] for order in orders)
 
     def _basket_of(self, payment: Payment) -> Basket:
-        basket = checkout.bazaar.get_basket(int(payment.metadata["basket"]))
+        basket = checkout.bazaar.get_basket(payment.basket)
         # A new cluster uses the same ids again.
-        if basket.get("reference") != payment.metadata["attempt"]:
+        if basket.get("reference") != payment.hold["reference"]:
             raise RuntimeError(f"basket {basket['id']} belongs to another purchase; settle the payment by hand")
         return basket

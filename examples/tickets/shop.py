@@ -20,7 +20,7 @@ from purchases import STOCK, Purchases
 from stock_bazaar import Bazaar, BazaarError, Rejected
 
 QUANTITIES = (1, 2)
-CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Bank that reports too late"}
+CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Card with a late webhook"}
 
 
 def account_of(cookie: str) -> str:
@@ -69,10 +69,10 @@ def create_app(purchases: Purchases) -> Flask:
             return redirect("/", 303)
         purchase = next((own for own in purchases.of(account) if own.attempt == attempt), None) or abort(404)
         if action == "pay" and card in CARDS:
-            # A real provider serves this form itself, and then sends the customer back to the shop. The shop looks for
-            # the result at once, so that the customer need not wait for the worker.
+            # A real provider serves this form itself, and then sends the customer back to the shop. The shop finishes
+            # the purchase at once, because the webhook may arrive only after the hold has expired.
             payments.pay(purchase.payment.id, card, checkout.HOLD_SECONDS + 1 if card == "slow" else 0)
-            payments.notify(purchases.receive, only=purchase.payment.id)
+            checkout.finish_purchase(payments.get(purchase.payment.id))
         elif action == "refund":
             purchases.ask_for_refund(purchase)
         else:

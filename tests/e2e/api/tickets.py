@@ -155,7 +155,7 @@ def notice_to_another_token(buyer):
 def notice_of_an_earlier_cluster(buyer):
     payment = buyer.purchase().payment
     with suppress(RuntimeError):
-        checkout.finish_purchase(replace(payment, status="paid", metadata={**payment.metadata, "attempt": "another"}))
+        checkout.finish_purchase(replace(payment, status="paid", hold={**payment.hold, "reference": "another"}))
         raise AssertionError("the basket of another purchase was confirmed")
 
 
@@ -273,7 +273,7 @@ payments.pay(payment.id)
 buyer.click("reserve")
 assert checkout.finish_purchase(payments.get(payment.id)) != []
 
-# A customer changes a cart that has the last tickets. The old form arrives once more, and cancels nothing.
+# A customer changes a cart that has the last tickets. The old form arrives once more, and changes nothing.
 buyer = Buyer()
 catalog.change_stock({"action": "set", "name": "Ticket", "quantity": 2})
 reserve(buyer)
@@ -282,8 +282,43 @@ go_back(buyer)
 reserve(buyer)
 payments.pay(page)
 assert not payments.get(page).paid
-assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) is None
+assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) == page
 expires = datetime.fromisoformat(buyer.purchase().basket["expires"]).timestamp()
 assert buyer.purchase().state == "held" and round(expires - buyer.purchase().payment.closes) == 5 * 60
+
+# A rejected change keeps the tickets, and the customer can still pay. They return before the webhook arrives.
+with suppress(Rejected):
+    checkout.start_purchase("too-many", {"Ticket": 3}, buyer.account, buyer.attempt)
+assert bazaar.get_stock("Ticket")["quantity"] == 0
+buyer.read("still reserved")
+go_back(buyer)
+reserve(buyer)
+buyer.click("pay", "slow")
+assert buyer.purchase().state == "sold"
+
+# Three tabs change a hold at once, so none closes the page of another. All carts have the same total, and all are paid.
+for name in "AB":
+    catalog.change_stock({"action": "list", "name": name, "price": 5, "quantity": 9})
+with patch.object(checkout, "close_unpaid", return_value=True):
+    pages = [checkout.start_purchase(f"tab-{n}", {name: 1}, "tabs", "tab-0") for n, name in enumerate("ABA")]
+with patch("logging.warning") as warning:
+    for page in [pages[1], pages[2], pages[0]] * 2:
+        payments.pay(page)
+        purchases.receive(payments.get(page))
+assert [payments.get(page).paid for page in pages] == [False, False, True] and warning.call_count == 2
+assert [(order["name"], order["type"]) for order in bazaar.list_orders(account="tabs")] == [("A", "buy")]
+
+
+def hold_of(attempt, account, replaces=""):
+    return payments.get(checkout.start_purchase(attempt, {"A": 1}, account, replaces)).hold
+
+
+# The hold is found through a rejected attempt too. Another customer's is not changed, and an expired one is replaced.
+hold = hold_of("young", "ada")
+with suppress(Rejected):
+    checkout.start_purchase("rejected", {"A": 99}, "ada", "young")
+assert hold_of("old", "ada", "rejected")["id"] == hold["id"]
+assert hold_of("foreign", "eve", "old")["id"] != hold["id"]
+assert hold_of("again", late[-1].account, late[-1].attempt)["state"] == "held"
 print(f"kills: {dict(kills)}; {interrupted} left work undone; {len(charges)} charges, {len(refunds)} refunds")
 print(f"kept {kept.total()}, tickets worth {owned.total()}, shipping {shipping.total()}")
