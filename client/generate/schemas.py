@@ -47,10 +47,9 @@ define_union(
     "StockChangeBody", {body["properties"]["action"]["enum"][0].title() + "StockBody": body for body in actions}
 )
 
-of_keys = {
-    name: schemas[f"{name}Response"]["properties"]["data"] for name in ["KeyBasket", "KeyRejection", "KeyStockChange"]
-}
-define_union("KeyResult", {"Order": schemas["Order"], "BasketReturn": schemas["BasketReturn"], **of_keys})
+forms = ["KeyBasket", "KeyBasketReturn", "KeyRejection", "KeyStockChange"]
+of_keys = {name: schemas[f"{name}Response"]["properties"]["data"] for name in forms}
+define_union("KeyResult", {"Order": schemas["Order"], **of_keys})
 define_union("BatchResult", {"TradeReceipt": schemas["TradeReceipt"], "BatchError": schemas["ErrorResponse"]})
 
 # The packages unwrap responses and pages.

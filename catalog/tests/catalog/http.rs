@@ -267,7 +267,7 @@ async fn listing_changes_go_through_the_order_log() {
         assert_eq!(error["outcome"], "not_applied", "{request}");
     }
     let invalid = [
-        (r#"{"name":"Newer","action":"list","price":1,"quantity":0,"max_quantity":0}"#, "must be null or from 1"),
+        (r#"{"name":"Newer","action":"list","price":1,"quantity":0,"max_quantity":0}"#, "must be from 1"),
         (r#"{"name":"New","action":"remove","quantity":1}"#, "the action 'remove' needs"),
         (r#"{"name":"New","action":"restock","quantity":0}"#, "the action 'restock' needs"),
         (r#"{"name":"New","action":"restock","quantity":1,"price":1}"#, "the action 'restock' needs"),
@@ -275,9 +275,10 @@ async fn listing_changes_go_through_the_order_log() {
         (r#"{"name":"..","action":"list","price":1,"quantity":1}"#, "must contain a letter or a digit"),
         (r#"{"name":"New","action":"reprice","price":1,"version":4}"#, "the action 'reprice' needs"),
         (r#"{"name":"New","action":"restock","quantity":1,"sellers":"nobody"}"#, "the action 'restock' needs"),
+        (r#"{"name":"New","action":"restock","quantity":1,"max_quantity":"none"}"#, "the action 'restock' needs"),
         (r#"{"name":"New","action":"lower","quantity":0}"#, "the action 'lower' needs"),
         (r#"{"name":"New","action":"set","version":4}"#, "the action 'set' needs"),
-        (r#"{"name":"New","action":"set","max_per_account":0}"#, "must be null or from 1"),
+        (r#"{"name":"New","action":"set","max_per_account":0}"#, "must be from 1"),
     ];
     // These have a key, or cannot be read to find out.
     let maybe_retries = [

@@ -2,6 +2,8 @@
 
 import json
 import re
+import time
+import uuid
 from collections.abc import Mapping
 from decimal import Decimal
 from enum import Enum
@@ -41,6 +43,12 @@ def encode(value: object, field: str = "") -> str:
     if isinstance(value, (list, tuple)):
         return "[" + ",".join(map(encode, value)) + "]"
     return json.dumps(value, allow_nan=False)
+
+
+def new_key() -> str:
+    """Makes a UUIDv7, because the service stores time-ordered keys faster. Python has `uuid7` only since 3.14, so a
+    UUIDv4 supplies the variant and the random bits."""
+    return str(uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}"))
 
 
 def checked_key(key: object) -> str:

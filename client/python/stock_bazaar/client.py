@@ -1,12 +1,11 @@
 # Generated from async_client.py by scripts/build/client-types. Do not edit.
 
 import os
-import uuid
 from collections.abc import Generator, Iterator, Mapping
 from typing import Any, Literal, Self, cast, overload
 
 from . import types
-from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, encode, path_segment
+from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, encode, new_key, path_segment
 from ._calls import Request
 from ._transport import Transport
 from .response import with_info
@@ -149,7 +148,10 @@ class Bazaar:
         )
 
     def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
-        """What has become of any change. After the error `key_not_found`, a request in flight can still happen."""
+        """What has become of any change. The `type` of the result says which form it has.
+
+        After the error `key_not_found`, a request in flight can still happen.
+        """
         return cast(types.KeyResult, self._data(Request(f"/orders/by-key/{path_segment(key)}", timeout=timeout)))
 
     def list_orders(
@@ -309,7 +311,7 @@ class Bazaar:
     ) -> Any:
         if not isinstance(body, Mapping):
             raise TypeError(f"expected a dictionary as the body, got {body!r}")
-        key = str(uuid.uuid4()) if key is NEW_KEY else checked_key(key)
+        key = new_key() if key is NEW_KEY else checked_key(key)
         headers = {
             "Content-Type": "application/json",
             "Idempotency-Key": key,

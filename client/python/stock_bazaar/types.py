@@ -96,6 +96,9 @@ class Leader(TypedDict):
     term: int
 
 
+Maximum: TypeAlias = int | Literal["none"]
+
+
 Outcome: TypeAlias = Literal["not_applied", "unknown"]
 
 
@@ -234,13 +237,13 @@ class LaterEvent(TypedDict):
 class ListStockBody(TypedDict):
     action: Literal["list"]
     key: NotRequired[IdempotencyKey | None]
-    max_per_account: NotRequired[int | None]
-    max_quantity: NotRequired[int | None]
+    max_per_account: NotRequired[int]
+    max_quantity: NotRequired[int]
     name: StockName
     price: RequestedPrice
     quantity: int
     reference: NotRequired[Reference | None]
-    sellers: NotRequired[Sellers | None]
+    sellers: NotRequired[Sellers]
 
 
 class RepriceStockBody(TypedDict):
@@ -281,26 +284,33 @@ class LowerStockBody(TypedDict):
 
 class SetStockBody(TypedDict):
     """
-    Changes the given fields together. Null removes a maximum.
+    Changes the given fields together, and keeps the others.
     """
 
     action: Literal["set"]
     key: NotRequired[IdempotencyKey | None]
-    max_per_account: NotRequired[int | None]
-    max_quantity: NotRequired[int | None]
+    max_per_account: NotRequired[Maximum]
+    max_quantity: NotRequired[Maximum]
     name: StockName
     on_hand: NotRequired[int | None]
     open: NotRequired[bool | None]
     price: NotRequired[RequestedPrice | None]
     quantity: NotRequired[int | None]
     reference: NotRequired[Reference | None]
-    sellers: NotRequired[Sellers | None]
+    sellers: NotRequired[Sellers]
     since: NotRequired[Since]
     version: NotRequired[int]
 
 
-class KeyStockChange(TypedDict, closed=True):
+class KeyBasketReturn(TypedDict):
+    orders: list[int]
+    total: Total
+    type: Literal["basket_return"]
+
+
+class KeyStockChange(TypedDict):
     stock_version: int
+    type: Literal["stock_change"]
 
 
 class BasketReturn(TypedDict):
@@ -522,6 +532,7 @@ class StockEvent(TypedDict):
 
 class KeyRejection(TypedDict):
     rejection: Rejection
+    type: Literal["rejection"]
 
 
 class ApiError(TypedDict):
@@ -583,9 +594,12 @@ Event: TypeAlias = OrderEvent | HoldEvent | StockEvent | LaterEvent
 
 class KeyBasket(TypedDict):
     basket: Basket
+    type: Literal["basket"]
 
 
-KeyResult: TypeAlias = Order | BasketReturn | KeyBasket | KeyRejection | KeyStockChange
+KeyResult: TypeAlias = (
+    Order | KeyBasket | KeyBasketReturn | KeyRejection | KeyStockChange
+)
 
 
 class BatchError(TypedDict):

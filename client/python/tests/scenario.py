@@ -6,7 +6,9 @@ import os
 import socket
 import sys
 import threading
+import time
 from decimal import Decimal
+from uuid import UUID
 
 from stock_bazaar import Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, response_info
 
@@ -47,7 +49,10 @@ key = failure(UnknownOutcome, lambda: unreachable.create_order(buy("S1", 1))).ke
 assert bazaar.create_order(buy("S1", 1), key=key)["number"] == bazaar.create_order(buy("S1", 1), key=key)["number"]
 assert failure(BazaarError, lambda: bazaar.create_order(buy("S1", 2), key=key)).kind == "key_reused"
 assert response_info(bazaar.create_order(buy("S1", 1), key=key)).replayed
+assert str(UUID(key)) == key and UUID(key).version == 7
+assert abs((UUID(key).int >> 80) / 1000 - time.time()) < 600
 assert bazaar.get_order_by_key(key)["name"] == "S1"
+assert bazaar.get_order_by_key("cart")["type"] == "basket"
 batch = bazaar.create_orders({"orders": [{**buy("S1", 1), "key": "b1"}, {**buy("Nobody", 1), "key": "b2"}]})
 assert ["error" in result for result in batch] == [False, True]
 assert [order["number"] for order in bazaar.list_orders(order="desc", after=1, page_size=1)] == [4, 3, 2]

@@ -45,9 +45,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Begins a request to a URL, with the credentials of the client.
 pub type Transport = Arc<dyn Fn(Method, String) -> BoxFuture<'static, RequestBuilder> + Send + Sync>;
 
-/// Makes a random idempotency key. If your program may repeat the change after a crash, save the key first.
+/// Makes a new idempotency key. If your program may repeat the change after a crash, save the key first.
+///
+/// The key is a UUIDv7, because the service stores time-ordered keys faster than random ones.
 pub fn new_key() -> IdempotencyKey {
-    IdempotencyKey::new(&format!("bazaar-{:032x}", rand::random::<u128>())).expect("a short ASCII text")
+    IdempotencyKey::new(&uuid::Uuid::now_v7().to_string()).expect("a short ASCII text")
 }
 
 /// Makes the id that all attempts of a call send as `X-Request-Id`.

@@ -18,7 +18,6 @@ export class BazaarError extends Error {
     readonly error?: ApiError,
   ) {
     super(`${reason} (request ${info.requestId})`);
-    this.name = new.target.name;
     this.kind = error?.kind;
     this.requestId = info.requestId;
     this.replayed = info.replayed;
@@ -55,4 +54,20 @@ export class FeedReset extends BazaarError {
   ) {
     super(`the cursor does not belong to this cluster; start again from ${cursor}`, info);
   }
+}
+
+// A bundler shortens class names, and may include several copies of this package, as Next.js does. So each class gets its
+// name from a string, and `instanceof` looks for a symbol that all copies share.
+for (const [name, type] of Object.entries({ BazaarError, Rejected, UnknownOutcome, FeedReset })) {
+  const brand = Symbol.for(`stock-bazaar.${name}`);
+  Object.defineProperties(type.prototype, {
+    name: { value: name, writable: true, configurable: true },
+    [brand]: { value: true },
+  });
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: Function, value: unknown) {
+      // An application's subclass inherits this method, but must match only its own instances.
+      return this === type ? brand in Object(value) : this.prototype.isPrototypeOf(value);
+    },
+  });
 }

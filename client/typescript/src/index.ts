@@ -142,7 +142,11 @@ export class Bazaar {
     return this.#data(request(`/orders/${digits(number)}`, options, "clusterId"));
   }
 
-  /** What has become of any change. After the error `key_not_found`, a request that is under way can still happen. */
+  /**
+   * What has become of any change. The `type` of the result says which form it has.
+   *
+   * After the error `key_not_found`, a request that is under way can still happen.
+   */
   async getOrderByKey(key: string, options?: Options): Promise<types.KeyResult> {
     return this.#data(request(`/orders/by-key/${segment(key)}`, options));
   }
@@ -271,7 +275,7 @@ export class Bazaar {
   #post(path: string, body: object, options: AnyOptions | undefined, surplus: unknown[], ...names: Name[]) {
     if (surplus.length > 0) throw new TypeError("too many arguments; a key among them would be ignored");
     const wanted = request(path, options, "key", ...names);
-    const key = checkedKey(options?.key ?? randomUUID());
+    const key = checkedKey(options?.key ?? newKey());
     wanted.headers["Idempotency-Key"] = key;
     return this.#data(withBody(wanted, key, body));
   }
@@ -320,6 +324,12 @@ function checkOptions(options: object, names: string[]) {
       throw new TypeError(`${name} is ${value}; pass a value, or leave it out`);
     }
   }
+}
+
+/** Makes a UUIDv7, because the service stores time-ordered keys faster. A UUIDv4 supplies the variant and the random bits. */
+function newKey() {
+  const time = Date.now().toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
 }
 
 function checkedKey(key: unknown) {

@@ -12,7 +12,9 @@ export interface ResponseInfo {
   headers: Record<string, string>;
 }
 
-const infos = new WeakMap<object, ResponseInfo>();
+// A bundle may contain several copies of this package. They share the map, so that each knows the results of the others.
+const shared = globalThis as { [name: symbol]: WeakMap<object, ResponseInfo> | undefined };
+const infos = (shared[Symbol.for("stock-bazaar.responses")] ??= new WeakMap());
 
 /** Describes the response that has brought this result, or this item of a list. */
 export function responseInfo(result: object): ResponseInfo {

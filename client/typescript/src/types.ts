@@ -207,6 +207,8 @@ export interface components {
             /** @description For `price_limit`: the current price. */
             price?: components["schemas"]["Price"];
         };
+        /** @description A new maximum, or `none` to remove it. */
+        Maximum: number | "none";
         /** @description An order. */
         Order: {
             account?: components["schemas"]["AccountId"];
@@ -568,15 +570,15 @@ export interface components {
             action: "list";
             key?: components["schemas"]["IdempotencyKey"] | null;
             /** Format: int64 */
-            max_per_account?: number | null;
+            max_per_account?: number;
             /** Format: int64 */
-            max_quantity?: number | null;
+            max_quantity?: number;
             name: components["schemas"]["StockName"];
             price: components["schemas"]["RequestedPrice"];
             /** Format: int64 */
             quantity: number;
             reference?: components["schemas"]["Reference"] | null;
-            sellers?: components["schemas"]["Sellers"] | null;
+            sellers?: components["schemas"]["Sellers"];
         };
         RepriceStockBody: {
             /** @enum {string} */
@@ -617,15 +619,13 @@ export interface components {
              */
             version?: number;
         };
-        /** @description Changes the given fields together. Null removes a maximum. */
+        /** @description Changes the given fields together, and keeps the others. */
         SetStockBody: {
             /** @enum {string} */
             action: "set";
             key?: components["schemas"]["IdempotencyKey"] | null;
-            /** Format: int64 */
-            max_per_account?: number | null;
-            /** Format: int64 */
-            max_quantity?: number | null;
+            max_per_account?: components["schemas"]["Maximum"];
+            max_quantity?: components["schemas"]["Maximum"];
             name: components["schemas"]["StockName"];
             /**
              * Format: int64
@@ -642,7 +642,7 @@ export interface components {
              */
             quantity?: number | null;
             reference?: components["schemas"]["Reference"] | null;
-            sellers?: components["schemas"]["Sellers"] | null;
+            sellers?: components["schemas"]["Sellers"];
             /** @description With `on_hand`: the stock as it was when it was counted. */
             since?: components["schemas"]["Since"];
             /**
@@ -653,15 +653,29 @@ export interface components {
         };
         KeyBasket: {
             basket: components["schemas"]["Basket"];
+            /** @enum {string} */
+            type: "basket";
+        };
+        KeyBasketReturn: {
+            /** @description The new orders, one sell for each returned line. */
+            orders: number[];
+            /** @description Minus the amount to refund. */
+            total: components["schemas"]["Total"];
+            /** @enum {string} */
+            type: "basket_return";
         };
         KeyRejection: {
             rejection: components["schemas"]["Rejection"];
+            /** @enum {string} */
+            type: "rejection";
         };
         KeyStockChange: {
             /** Format: int64 */
             stock_version: number;
+            /** @enum {string} */
+            type: "stock_change";
         };
-        KeyResult: components["schemas"]["Order"] | components["schemas"]["BasketReturn"] | components["schemas"]["KeyBasket"] | components["schemas"]["KeyRejection"] | components["schemas"]["KeyStockChange"];
+        KeyResult: components["schemas"]["Order"] | components["schemas"]["KeyBasket"] | components["schemas"]["KeyBasketReturn"] | components["schemas"]["KeyRejection"] | components["schemas"]["KeyStockChange"];
         /** @description The response to a failed request. */
         BatchError: {
             error: components["schemas"]["ApiError"];
@@ -692,6 +706,7 @@ export type KeyedTradeBody = components['schemas']['KeyedTradeBody'];
 export type Leader = components['schemas']['Leader'];
 export type Line = components['schemas']['Line'];
 export type LineError = components['schemas']['LineError'];
+export type Maximum = components['schemas']['Maximum'];
 export type Order = components['schemas']['Order'];
 export type Outcome = components['schemas']['Outcome'];
 export type Permission = components['schemas']['Permission'];
@@ -729,6 +744,7 @@ export type RemoveStockBody = components['schemas']['RemoveStockBody'];
 export type LowerStockBody = components['schemas']['LowerStockBody'];
 export type SetStockBody = components['schemas']['SetStockBody'];
 export type KeyBasket = components['schemas']['KeyBasket'];
+export type KeyBasketReturn = components['schemas']['KeyBasketReturn'];
 export type KeyRejection = components['schemas']['KeyRejection'];
 export type KeyStockChange = components['schemas']['KeyStockChange'];
 export type KeyResult = components['schemas']['KeyResult'];

@@ -1,9 +1,10 @@
 // The same steps as in client/python/tests. tests/e2e/api/packages.rs runs them, and kills processes.
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { once } from "node:events";
 import { createServer as createHttpServer } from "node:http";
+import { createRequire } from "node:module";
 import { createServer, type AddressInfo } from "node:net";
 import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo, type Line } from "stock-bazaar";
 
@@ -45,7 +46,10 @@ const { key } = await failure(UnknownOutcome, unreachable.createOrder(buy("S1", 
 assert.equal((await bazaar.createOrder(buy("S1", 1), { key })).number, (await bazaar.createOrder(buy("S1", 1), { key })).number);
 assert.equal((await failure(BazaarError, bazaar.createOrder(buy("S1", 2), { key }))).kind, "key_reused");
 assert.ok(responseInfo(await bazaar.createOrder(buy("S1", 1), { key })).replayed);
-assert.ok("number" in (await bazaar.getOrderByKey(key)));
+assert.match(key, /^[\da-f]{8}-[\da-f]{4}-7[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+assert.ok(Math.abs(parseInt(key.replace("-", "").slice(0, 12), 16) - Date.now()) < 600_000);
+const [ofOrder, ofBasket] = [await bazaar.getOrderByKey(key), await bazaar.getOrderByKey("cart")];
+assert.ok(ofOrder.type === "buy" && ofOrder.name === "S1" && ofBasket.type === "basket" && ofBasket.basket.id === hold.id);
 const batch = await bazaar.createOrders({ orders: [{ ...buy("S1", 1), key: "b1" }, { ...buy("Nobody", 1), key: "b2" }] });
 assert.deepEqual(batch.map((result) => "error" in result), [false, true]);
 assert.deepEqual((await all(bazaar.listOrders({ order: "desc", after: 1, pageSize: 1 }))).map((it) => it.number), [4, 3, 2]);
@@ -65,6 +69,22 @@ const count = { action: "set", name: "S1", on_hand: 5000, since: { version: stoc
 assert.equal((await failure(Rejected, bazaar.changeStock(count, { clusterId: "another" }))).kind, "stock_changed");
 await bazaar.changeStock(count, { clusterId: responseInfo(stock).clusterId });
 await Promise.all([bazaar.getReadiness(), bazaar.getLiveness()]);
+
+// A bundler makes copies of the package, and renames their classes.
+function bundled(file: string, copy: string) {
+  const source = readFileSync(createRequire(import.meta.url).resolve("stock-bazaar").replace(/index\.js$/, file), "utf8");
+  const renamed = source.replace(/^export class (\w+)/gm, `export const $1 = class ${copy}`);
+  return import(`data:text/javascript,${encodeURIComponent(renamed)}`);
+}
+const [page, handler] = [await bundled("errors.js", "P"), await bundled("errors.js", "H")];
+for (const name of Object.keys(page)) {
+  const error = new page[name]("", {}, {});
+  assert.equal(error.name, name);
+  for (const other of Object.keys(handler)) assert.equal(error instanceof handler[other], [name, "BazaarError"].includes(other));
+  assert.ok(!(error instanceof class extends page[name] {}));
+  for (const value of [null, name, new Error()] as any[]) assert.ok(!(value instanceof handler[name]));
+}
+assert.equal((await bundled("response.js", "H")).responseInfo(stock), responseInfo(stock));
 
 const untyped: any = bazaar;
 for (const mistake of [

@@ -266,22 +266,54 @@ enum KeyResponse {
     Rejected(Data<KeyRejection>),
     Listed(Data<KeyStockChange>),
     Basket(Data<KeyBasket>),
-    Returned(Data<BasketReturn>),
+    Returned(Data<KeyBasketReturn>),
 }
+
+/// Defines the schema of a `type` field that has only one value.
+macro_rules! tag {
+    ($name:ident::$value:ident) => {
+        #[derive(Serialize, ToSchema)]
+        #[serde(rename_all = "snake_case")]
+        #[expect(dead_code, reason = "only a schema")]
+        enum $name {
+            $value,
+        }
+    };
+}
+
+tag!(BasketType::Basket);
+tag!(BasketReturnType::BasketReturn);
+tag!(RejectionType::Rejection);
+tag!(StockChangeType::StockChange);
 
 #[derive(Serialize, ToSchema)]
 struct KeyBasket {
+    #[schema(inline)]
+    r#type: BasketType,
     basket: BasketView,
 }
 
 #[derive(Serialize, ToSchema)]
+struct KeyBasketReturn {
+    #[schema(inline)]
+    r#type: BasketReturnType,
+    /// The new orders, one sell for each returned line.
+    orders: Vec<u64>,
+    /// Minus the amount to refund.
+    total: bazaar_shop::values::Total,
+}
+
+#[derive(Serialize, ToSchema)]
 struct KeyRejection {
+    #[schema(inline)]
+    r#type: RejectionType,
     rejection: RejectionView,
 }
 
 #[derive(Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
 struct KeyStockChange {
+    #[schema(inline)]
+    r#type: StockChangeType,
     #[schema(minimum = 1)]
     stock_version: u64,
 }
@@ -291,7 +323,7 @@ struct KeyStockChange {
     get, path = "/orders/by-key/{*key}", operation_id = "get_order_by_key", tag = "orders",
     params(("key" = inline(IdempotencyKey), Path, description = "The idempotency key, percent-encoded.")),
     responses((
-        status = 200, description = "The order, the basket as it is now, the rejection, or the result of a listing change.",
+        status = 200, description = "The result. Its `type` says which form it has; that of an order is `buy` or `sell`.",
         body = inline(KeyResponse), headers(("X-Cluster-Id")),
         example = json!({"data": order_example()}),
     )),

@@ -72,6 +72,11 @@ async fn the_description_has_regular_ids_a_token_and_stocks_first() {
 }
 
 #[tokio::test]
+async fn every_union_is_decidable_and_no_limit_is_nullable() {
+    document(&bazaar().await).await.check_for_generators().unwrap();
+}
+
+#[tokio::test]
 async fn the_docs_page_loads_nothing_from_other_hosts() {
     let bazaar = bazaar().await;
     let page = bazaar.get("/docs").await;

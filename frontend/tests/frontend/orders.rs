@@ -79,7 +79,7 @@ async fn a_key_returns_the_result_of_its_trade() {
     assert_eq!(rejected.status, 200);
     assert_eq!(
         rejected.json()["data"],
-        json!({"rejection": {"kind": "insufficient_quantity", "message": "insufficient quantity: 0 available", "available": 0}})
+        json!({"type": "rejection", "rejection": {"kind": "insufficient_quantity", "message": "insufficient quantity: 0 available", "available": 0}})
     );
     let unknown = bazaar.get("/orders/by-key/nobody%2Fever").await;
     assert_eq!((unknown.status, unknown.kind().as_str()), (404, "key_not_found"));

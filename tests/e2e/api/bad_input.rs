@@ -187,6 +187,7 @@ async fn all_descriptions_have_valid_examples_and_references() -> Result<()> {
         [Name::Frontend(1), Name::Catalog, Name::Replica(1)].into_iter().flat_map(|name| cluster.http_urls(name))
     {
         let document = Document::new(cluster.get(&format!("{listener}/openapi.json")).await?.1);
+        document.check_for_generators()?;
         let mut parts = vec![document.value()];
         while let Some(part) = parts.pop() {
             parts.extend(part.as_array().into_iter().flatten());

@@ -174,7 +174,8 @@ async fn every_trade_is_one_line_with_its_price_and_key() {
     let lines: Vec<&str> = several.lines().take_while(|line| !line.is_empty()).collect();
     assert_eq!(lines.len(), 3, "{several}");
     for (line, number) in lines.iter().zip(2..) {
-        assert!(line.starts_with(&format!("order {number}: sold 1 GameStart at 15.99, key bazaar-")), "{line}");
+        let key = line.strip_prefix(&format!("order {number}: sold 1 GameStart at 15.99, key ")).unwrap();
+        assert_eq!(uuid::Uuid::parse_str(&key[..36]).unwrap().get_version_num(), 7, "{line}");
     }
 }
 

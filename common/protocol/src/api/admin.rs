@@ -5,7 +5,7 @@ use bazaar_shop::{
     operation::{Sellers, Since},
     values::{Cents, IdempotencyKey, StockName},
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::{StockView, not_null};
 use crate::ReplicaId;
@@ -119,12 +119,13 @@ pub struct ListingBody {
     /// For `Set`: what can be bought now, without held units.
     pub quantity: Option<u64>,
     /// A rule. `Some(None)` removes it.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "maximum")]
     pub max_quantity: Option<Option<u64>>,
     /// A rule.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     pub sellers: Option<Sellers>,
     /// A rule. `Some(None)` removes it.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "maximum")]
     pub max_per_account: Option<Option<u64>>,
     /// The change is rejected unless the stock has this version.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
@@ -140,9 +141,29 @@ pub struct ListingBody {
     pub reference: Option<Reference>,
 }
 
-/// Deserializes a field for which null has a meaning. Null becomes `Some(None)`, while a missing field stays `None`.
-fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    Option::deserialize(deserializer).map(Some)
+/// The JSON form of a maximum: a number, or `"none"` to remove it, as in the CLI and in imported files.
+///
+/// Null is an error, because clients send it by accident: generated ones for an omitted field, and JavaScript for `NaN`.
+mod maximum {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+    use serde_json::Value;
+
+    const NONE: &str = "none";
+
+    pub(super) fn serialize<S: Serializer>(field: &Option<Option<u64>>, serializer: S) -> Result<S::Ok, S::Error> {
+        match field {
+            Some(None) => NONE.serialize(serializer),
+            number => number.serialize(serializer),
+        }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        if value.is_u64() || value == NONE {
+            return Ok(Some(value.as_u64()));
+        }
+        Err(Error::custom("invalid maximum; send a whole number, or \"none\" for no maximum, or leave the field out"))
+    }
 }
 
 impl ListingBody {

@@ -11,7 +11,10 @@ use bazaar_shop::{
     values::RequestedPrice,
 };
 use serde::Serialize;
-use utoipa::ToSchema;
+use utoipa::{
+    PartialSchema, ToSchema,
+    openapi::{KnownFormat, ObjectBuilder, OneOfBuilder, RefOr, Schema, SchemaFormat, Type},
+};
 
 use super::{
     admin::{ListingAction as Action, ListingBody, ListingReceipt},
@@ -54,12 +57,11 @@ pub enum ListingRequest {
         price: Cents,
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64, nullable = false)]
         max_quantity: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(nullable = false)]
         sellers: Option<Sellers>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64, nullable = false)]
         max_per_account: Option<u64>,
     },
     Reprice {
@@ -93,7 +95,7 @@ pub enum ListingRequest {
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
     },
-    /// Changes the given fields together. Null removes a maximum.
+    /// Changes the given fields together, and keeps the others.
     Set {
         key: Option<IdempotencyKey>,
         reference: Option<Reference>,
@@ -113,18 +115,36 @@ pub enum ListingRequest {
         /// In place of `on_hand`: what can be bought now, without held units.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         quantity: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_quantity: Option<Option<u64>>,
+        #[schema(nullable = false)]
+        max_quantity: Option<Maximum>,
+        #[schema(nullable = false)]
         sellers: Option<Sellers>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
-        max_per_account: Option<Option<u64>>,
+        #[schema(nullable = false)]
+        max_per_account: Option<Maximum>,
         /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
     },
+}
+
+/// The schema of a maximum in the action `set`.
+#[derive(Debug, Serialize)]
+pub struct Maximum;
+
+impl ToSchema for Maximum {}
+
+impl PartialSchema for Maximum {
+    fn schema() -> RefOr<Schema> {
+        let number = ObjectBuilder::new()
+            .schema_type(Type::Integer)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))
+            .minimum(Some(1))
+            .maximum(Some(STOCK_QUANTITY_MAX));
+        let none = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(["none"]));
+        let description = "A new maximum, or `none` to remove it.";
+        OneOfBuilder::new().item(number).item(none).description(Some(description)).into()
+    }
 }
 
 impl From<&Listing> for ListingBody {
@@ -135,9 +155,9 @@ impl From<&Listing> for ListingBody {
             ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => Self {
                 price: Some(price),
                 quantity: Some(quantity),
-                max_quantity: Some(max_quantity),
+                max_quantity: max_quantity.map(Some),
                 sellers: Some(sellers),
-                max_per_account: Some(max_per_account),
+                max_per_account: max_per_account.map(Some),
                 ..new(Action::List)
             },
             ListingChange::Reprice { price } => Self { price: Some(price), ..new(Action::Reprice) },
@@ -169,14 +189,15 @@ impl ListingBody {
         if action != Action::Set && (on_hand.is_some() || open.is_some()) {
             return Err(ApiError::invalid("only the action 'set' takes on_hand and open"));
         }
-        // The maximums that were given as numbers; a missing field and null both become `None`.
+        // The maximums that were given as numbers; a missing field and "none" both become `None`.
         let max = max_quantity.flatten();
         let max_each = max_per_account.flatten();
         if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
-            let message = format!("max_quantity and max_per_account must be null or from 1 to {STOCK_QUANTITY_MAX}");
+            let message =
+                format!("max_quantity and max_per_account must be from 1 to {STOCK_QUANTITY_MAX}, or \"none\"");
             return Err(ApiError::invalid(message));
         }
-        let has_rules = max.is_some() || max_each.is_some() || sellers.is_some();
+        let has_rules = max_quantity.is_some() || max_per_account.is_some() || sellers.is_some();
         let set = match (quantity, on_hand) {
             (Some(_), Some(_)) => return Err(ApiError::invalid("send on_hand or quantity, not both")),
             (None, Some(on_hand)) => Some(QuantityChange::Count { on_hand, since }),

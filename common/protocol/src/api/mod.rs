@@ -30,6 +30,8 @@ pub mod schemas;
 #[cfg(feature = "internal")]
 pub mod stock_list;
 
+use std::collections::BTreeMap;
+
 #[cfg(feature = "internal")]
 use bazaar_shop::values::RequestedPrice;
 use serde::{Deserialize, Serialize};
@@ -312,7 +314,7 @@ pub struct TradeReceipt {
     pub stock_version: u64,
 }
 
-/// The result of one trade in a batch.
+/// The result of one trade in a batch. It has either `transaction_number` or `error`, never both.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(untagged)]
@@ -444,48 +446,52 @@ pub struct OrderPage {
     pub next_before: Option<u64>,
 }
 
-/// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`.
+/// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`. In JSON, `type` identifies the variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
+#[serde(tag = "type")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum KeyOutcome {
-    Order(OrderView),
     /// The basket that the request made, confirmed or cancelled, as it is now.
-    Basket {
-        basket: baskets::BasketView,
-    },
+    #[serde(rename = "basket")]
+    Basket { basket: baskets::BasketView },
+    #[serde(rename = "basket_return")]
     Returned(baskets::BasketReturn),
-    Rejected {
-        rejection: RejectionView,
-    },
+    #[serde(rename = "rejection")]
+    Rejected { rejection: RejectionView },
     /// A listing change, with the stock's version after it.
-    Listed {
-        stock_version: u64,
-    },
+    #[serde(rename = "stock_change")]
+    Listed { stock_version: u64 },
+    /// An order has a `type` of its own: `buy` or `sell`.
+    #[serde(untagged)]
+    Order(OrderView),
 }
 
-// Written by hand, because serde's derived code for an untagged enum would lose the exact digits of a basket's total.
+// Written by hand, because serde's derived code for a tagged enum would lose the exact digits of a basket's total.
 impl<'de> Deserialize<'de> for KeyOutcome {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        struct Fields {
-            basket: Option<baskets::BasketView>,
-            rejection: Option<RejectionView>,
-            orders: Option<Vec<u64>>,
-            number: Option<u64>,
-            stock_version: Option<u64>,
-        }
-        // Keep the JSON text, and tell the variant by the fields that are present. Anything else must be an order.
         let text = bazaar_shop::values::json_text(deserializer)?;
-        match serde_json::from_str(&text) {
-            Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),
-            Ok(Fields { rejection: Some(rejection), .. }) => Ok(Self::Rejected { rejection }),
-            Ok(Fields { orders: Some(_), .. }) => {
-                serde_json::from_str(&text).map(Self::Returned).map_err(serde::de::Error::custom)
-            }
-            Ok(Fields { number: None, stock_version: Some(stock_version), .. }) => Ok(Self::Listed { stock_version }),
-            _ => serde_json::from_str(&text).map(Self::Order).map_err(serde::de::Error::custom),
-        }
+        Self::from_json(&text).map_err(serde::de::Error::custom)
+    }
+}
+
+impl KeyOutcome {
+    /// Reads only the fields of the variant that `type` names, because a later server may add any others.
+    fn from_json(text: &str) -> serde_json::Result<Self> {
+        use serde::de::Error;
+        use serde_json::{from_str, value::RawValue};
+
+        let fields: BTreeMap<String, &RawValue> = from_str(text)?;
+        let field = |name: &'static str| {
+            fields.get(name).map(|value| value.get()).ok_or_else(|| serde_json::Error::missing_field(name))
+        };
+        Ok(match from_str::<String>(field("type")?)?.as_str() {
+            "buy" | "sell" => Self::Order(from_str(text)?),
+            "basket" => Self::Basket { basket: from_str(field("basket")?)? },
+            "basket_return" => Self::Returned(from_str(text)?),
+            "rejection" => Self::Rejected { rejection: from_str(field("rejection")?)? },
+            "stock_change" => Self::Listed { stock_version: from_str(field("stock_version")?)? },
+            other => return Err(Error::custom(format!("unknown result type '{other}'; upgrade this client"))),
+        })
     }
 }
 

@@ -68,9 +68,15 @@ let undecided;
 let isWaiting = false;
 let onDecided;
 
-// Browsers offer randomUUID only on pages with TLS.
-export const newKey = () =>
-  [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+// Makes a UUIDv7, because the service stores time-ordered keys faster. Browsers offer randomUUID only on pages with TLS.
+export function newKey() {
+  const bytes = crypto.getRandomValues(new Uint8Array(10));
+  bytes[0] = 0x70 | (bytes[0] & 0x0f); // The version.
+  bytes[2] = 0x80 | (bytes[2] & 0x3f); // The variant.
+  const time = Date.now().toString(16).padStart(12, "0");
+  const rest = [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+  return (time + rest).replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+}
 
 // The statuses with which a leader rejects an operation.
 const REJECTIONS = [403, 404, 409, 412, 422];

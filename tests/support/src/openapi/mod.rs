@@ -3,6 +3,7 @@
 //! Tests send their requests through [`send`]. It fails for an undocumented status, body, field or header.
 
 mod document;
+mod generators;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
 

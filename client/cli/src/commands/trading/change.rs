@@ -38,7 +38,7 @@ pub(crate) struct Changed<'a, T> {
 }
 
 impl Change {
-    /// Begins a write with the user's key, or with a random one if the user gave none.
+    /// Begins a write with the user's key, or with a new one if the user gave none.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
         Self { attempt: Attempt::retry_if(key.is_some()), key: key.unwrap_or_else(new_key) }
     }
