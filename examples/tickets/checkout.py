@@ -1,7 +1,7 @@
 import logging
 from datetime import datetime, timedelta
 
-from payments import Payment, cart_of, claim, close_unpaid, create_payment, find_payment, refund
+from payments import Payment, cart_of, claim, close_unpaid, create_payment, refund
 from stock_bazaar import Bazaar, Rejected
 from stock_bazaar.types import BasketBody, Line
 
@@ -10,14 +10,14 @@ SHIPPING_CENTS = 250
 HOLD_SECONDS = 40 * 60
 
 
-def start_purchase(attempt: str, cart: dict[str, int], account: str, replaces: str = "") -> str:
-    """Holds the goods, or raises Rejected. Returns the page where the customer pays."""
-    if payment := find_payment(account, attempt):
-        return payment.page
+def start_purchase(attempt: str, cart: dict[str, int], account: str, replaces: str = "") -> str | None:
+    """Holds the goods, or raises Rejected. Returns the page where the customer pays, or None if the attempt is over."""
+    if not (cart_id := cart_of(account, attempt, replaces)):
+        return None
     # Take only names and quantities from the customer, because a line can also set its price.
     lines: list[Line] = [{"name": name, "type": "buy", "quantity": quantity} for name, quantity in cart.items()]
-    cart_id = cart_of(account, attempt, replaces)
-    holds = [hold for hold in bazaar.list_baskets(account=account) if hold.get("reference") == cart_id]
+    # A later attempt changes the cart's open hold, once its old pages are closed unpaid.
+    holds = [hold for hold in bazaar.list_baskets(account=account) if hold.get("reference") == cart_id != attempt]
     if old := next((hold["id"] for hold in holds if close_unpaid(hold, keep=attempt)), None):
         hold = bazaar.change_basket(old, {"lines": lines, "hold_seconds": HOLD_SECONDS}, key=f"change/{attempt}/{old}")
     else:

@@ -26,7 +26,7 @@ SCHEMA = """CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, account TE
     cents INTEGER, hold TEXT, closes REAL, status TEXT DEFAULT 'open', claimed INTEGER, notice_due REAL,
     notice_pause REAL DEFAULT 1, UNIQUE (account, attempt))"""
 ATTEMPTS_SCHEMA = "CREATE TABLE IF NOT EXISTS attempts (account TEXT, attempt TEXT, cart TEXT, UNIQUE (account, attempt))"
-# A restored cluster reuses basket ids, so the id alone does not identify a hold.
+# A new cluster reuses basket ids, so the id alone does not identify a hold.
 SAME_HOLD = "basket = ? AND json_extract(hold, '$.reference') = ?"
 file = Path("payments.sqlite")
 
@@ -51,22 +51,23 @@ class Payment:
     def paid(self) -> bool:
         return self.status == "paid"
 
-    @property
-    def page(self) -> str:
-        return self.id
-
     def covers(self, basket: Basket) -> bool:
         """Whether the basket has the goods and prices that the page showed. Another cart can have the same total."""
         goods = itemgetter("name", "quantity", "price")
         return sorted(map(goods, basket["lines"])) == sorted(map(goods, self.hold["lines"]))
 
 
-def cart_of(account: str, attempt: str, replaces: str) -> str:
-    """Records an attempt, and returns the id of its cart: the first of the attempts that have replaced each other."""
+def cart_of(account: str, attempt: str, replaces: str) -> str | None:
+    """Records an attempt, and returns the first one of its cart. Returns None if this one is replaced, paid or closed."""
+    run_sql(file, SCHEMA)
     run_sql(file, ATTEMPTS_SCHEMA)
-    earlier = run_sql(file, "SELECT cart FROM attempts WHERE account = ? AND attempt = ?", account, replaces)
-    sql = "INSERT INTO attempts VALUES (?, ?, ?) ON CONFLICT (account, attempt) DO UPDATE SET cart = cart RETURNING cart"
-    return str(run_sql(file, sql, account, attempt, earlier[0][0] if earlier else attempt)[0][0])
+    cart = "SELECT cart FROM attempts WHERE account = ? AND attempt = ?"
+    record = f"INSERT OR IGNORE INTO attempts VALUES (?, ?, coalesce(({cart}), ?))"
+    run_sql(file, record, account, attempt, account, replaces, attempt)
+    newest = f"SELECT attempt, cart FROM attempts WHERE account = ? AND cart = ({cart}) ORDER BY rowid DESC LIMIT 1"
+    [(last, first)] = run_sql(file, newest, account, account, attempt)
+    over = "SELECT 1 FROM payments WHERE account = ? AND attempt = ? AND (status IN ('paid', 'refunded') OR closes <= ?)"
+    return None if last != attempt or run_sql(file, over, account, attempt, time.time()) else str(first)
 
 
 def create_payment(attempt: str, cents: int, hold: Basket, closes: datetime) -> str:
@@ -76,12 +77,6 @@ def create_payment(attempt: str, cents: int, hold: Basket, closes: datetime) -> 
     id, saved = f"pay_{secrets.token_hex(32)}", json.dumps(hold, default=float)
     deadline = closes.timestamp() if hold["state"] == "held" else 0
     return str(run_sql(file, sql, id, hold["account"], attempt, hold["id"], cents, saved, deadline)[0][0])
-
-
-def find_payment(account: str, attempt: str) -> Payment | None:
-    run_sql(file, SCHEMA)
-    rows = run_sql(file, "SELECT id FROM payments WHERE account = ? AND attempt = ?", account, attempt)
-    return get(rows[0][0]) if rows else None
 
 
 def close_unpaid(hold: Basket, keep: str) -> bool:

@@ -48,8 +48,8 @@ class Purchases:
 
     def reserve(self, attempt: str, account: str, quantity: int, replaces: str) -> None:
         """Holds the tickets, and makes a payment for them. Raises `Rejected` if they cannot be held."""
-        payment = checkout.start_purchase(attempt, {STOCK: quantity}, account, replaces)
-        run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
+        if payment := checkout.start_purchase(attempt, {STOCK: quantity}, account, replaces):
+            run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
 
     def receive(self, payment: Payment) -> None:
         """Handles a notice of the provider. If this raises an error, the notice comes again."""
@@ -102,7 +102,7 @@ class Purchases:
         try:
             are_back = self._return_tickets(payment)
             if are_back:
-                logging.warning("refunding payment %s: the customer has returned the tickets", payment.id)
+                logging.warning("the tickets of payment %s are returned; refunding it", payment.id)
                 payments.refund(payment)
             outcome = "done" if are_back else "refused"
             run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)

@@ -20,7 +20,7 @@ from purchases import STOCK, Purchases
 from stock_bazaar import Bazaar, BazaarError, Rejected
 
 QUANTITIES = (1, 2)
-CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Card with a late webhook"}
+CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Card, late webhook"}
 
 
 def account_of(cookie: str) -> str:

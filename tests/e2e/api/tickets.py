@@ -282,7 +282,7 @@ go_back(buyer)
 reserve(buyer)
 payments.pay(page)
 assert not payments.get(page).paid
-assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) == page
+assert checkout.start_purchase(first, {"Ticket": 2}, buyer.account) is None
 expires = datetime.fromisoformat(buyer.purchase().basket["expires"]).timestamp()
 assert buyer.purchase().state == "held" and round(expires - buyer.purchase().payment.closes) == 5 * 60
 
@@ -317,6 +317,9 @@ def hold_of(attempt, account, replaces=""):
 hold = hold_of("young", "ada")
 with suppress(Rejected):
     checkout.start_purchase("rejected", {"A": 99}, "ada", "young")
+assert hold_of("old", "ada", "rejected")["id"] == hold["id"]
+# A reload of the rejected form neither changes the newer cart nor closes its page.
+assert checkout.start_purchase("rejected", {"A": 99}, "ada", "young") is None
 assert hold_of("old", "ada", "rejected")["id"] == hold["id"]
 assert hold_of("foreign", "eve", "old")["id"] != hold["id"]
 assert hold_of("again", late[-1].account, late[-1].attempt)["state"] == "held"
