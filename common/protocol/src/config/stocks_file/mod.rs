@@ -289,7 +289,8 @@ fn name(text: &str) -> Result<StockName, InvalidValue> {
 
 /// Parses the limit of a quantity: a whole number from 1, or the word `none` for no limit.
 pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
-    if text.eq_ignore_ascii_case("none") { Ok(None) } else { amount(text, 1).map(Some) }
+    // Only in lower case, because Python writes a missing value as `None`, which must not remove a limit.
+    if text == "none" { Ok(None) } else { amount(text, 1).map(Some) }
 }
 
 /// Parses a number of units from `min` to [`STOCK_QUANTITY_MAX`].
