@@ -29,6 +29,7 @@ use crate::{
     error::{ApiError, CommitStatus, ErrorKind},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX},
     query::{Query, QueryResult},
+    status::events::HealthCheck,
 };
 
 /// A kind of link. The implementing type is what the dialer says about itself in the handshake.
@@ -101,6 +102,9 @@ pub enum ToReplica {
     Lead,
     /// The frontend is shutting down, so the replica should not report it as lost when its link closes.
     Leave,
+    /// The frontend has chosen this replica as the leader of `term`, after these health checks. The replica only records
+    /// that, so that the account of a failover can show it.
+    Found { term: u64, checks: Vec<HealthCheck> },
 }
 
 /// Something of which all machines must have the same.

@@ -15,7 +15,7 @@ use bazaar_protocol::{
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
-    status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, VoteView},
+    status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, VoteView},
 };
 use bazaar_server::{
     ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls,
@@ -273,21 +273,35 @@ async fn read_index(State(admin): Shared) -> Result<JsonResponse<Data<ReadIndex>
     Ok(JsonResponse(Data { data: admin.node.read_index().await? }))
 }
 
-#[derive(Serialize, ToSchema)]
-struct SnapshotStart {
-    started: bool,
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SnapshotQuery {
+    /// Wait for the snapshot, and purge all entries that it covers, regardless of `raft.log_kept_entries`.
+    #[serde(default)]
+    compact: bool,
 }
 
-/// Start a snapshot
+/// Start a snapshot, or compact the log
 #[utoipa::path(
     post, path = "/admin/snapshot", operation_id = "create_snapshot", tag = "operations",
+    params(SnapshotQuery),
     responses((status = 200, description = "The snapshot was started.", body = Data<SnapshotStart>)),
-    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::Overloaded]))),
 )]
-async fn snapshot(State(admin): Shared, requester: Requester) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
-    requester.log("take a snapshot");
-    admin.node.start_snapshot().await?;
-    Ok(JsonResponse(Data { data: SnapshotStart { started: true } }))
+async fn snapshot(
+    State(admin): Shared,
+    requester: Requester,
+    Query(query): Query<SnapshotQuery>,
+) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
+    let purged = if query.compact {
+        requester.log("compact the log");
+        Some(admin.node.compact_log().await?)
+    } else {
+        requester.log("take a snapshot");
+        admin.node.start_snapshot().await?;
+        None
+    };
+    Ok(JsonResponse(Data { data: SnapshotStart { started: true, purged } }))
 }
 
 /// List the members

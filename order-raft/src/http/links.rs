@@ -123,7 +123,10 @@ impl LinkedClient {
                     self.link.offer(&self.node.report());
                 }
                 ToReplica::Lead if self.who == Identity::Frontend => self.node.offer_to_lead(),
-                ToReplica::Lead => {}
+                ToReplica::Found { term, checks } if self.who == Identity::Frontend => {
+                    self.node.note_found(term, checks)
+                }
+                ToReplica::Lead | ToReplica::Found { .. } => {}
                 ToReplica::Leave => break LinkState::Stopped,
                 ToReplica::Submit(..) | ToReplica::Read(..) => calls.push(cause.scope(self.execute(message))),
             }
@@ -154,7 +157,9 @@ impl LinkedClient {
                 // This future is much larger than that of a trade. Box it, so that it does not enlarge every call.
                 self.link.reply(caller, &Box::pin(self.read(&queries)).await.map_err(Refusal::from));
             }
-            ToReplica::CheckHealth { .. } | ToReplica::Lead | ToReplica::Leave => unreachable!("these are not calls"),
+            ToReplica::CheckHealth { .. } | ToReplica::Lead | ToReplica::Leave | ToReplica::Found { .. } => {
+                unreachable!("these are not calls")
+            }
         }
     }
 

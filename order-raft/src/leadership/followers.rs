@@ -1,5 +1,4 @@
-//! The leader's view of its followers: which ones do not answer, how far each lags, and when one has caught up. Without
-//! I/O.
+//! The leader's view of its followers: which ones do not answer, and how far each lags. Without I/O.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,21 +10,8 @@ use crate::raft::types::RaftId;
 /// The maximum number of samples of the leader's last log index that are kept. Even with a sample every 50 ms, they
 /// cover the last few minutes.
 const SAMPLES_MAX: usize = 4_096;
-/// A follower that lacks more log entries than this is behind. An event reports when it has caught up.
-const BEHIND_ENTRIES: u64 = 1_000;
-/// A follower that lacks at most this many entries has caught up. Under load, some entries are always in transit.
-const CAUGHT_UP_ENTRIES: u64 = 50;
 /// Silence of this length is reported as an event. Shorter silences are common on a busy machine.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
-
-/// A follower that was behind has caught up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CaughtUp {
-    pub id: RaftId,
-    /// How many entries the follower received while it caught up.
-    pub entries: u64,
-    pub took: Duration,
-}
 
 /// A follower stopped answering, or answers again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,29 +29,17 @@ struct Silence {
     reported: bool,
 }
 
-/// The progress of a follower that is far behind. Its *matched index* is the last entry that it is known to have.
-#[derive(Debug, Clone, Copy)]
-struct Behind {
-    /// The matched index at `since`.
-    from: u64,
-    since: Instant,
-    /// The matched index at the last update.
-    matched: u64,
-}
-
 /// What a leader tracks about its followers, in order to report which ones are silent or behind.
 #[derive(Debug, Default)]
 pub struct Followers {
     /// Samples of the leader's last log index, each with the time at which it was first seen, oldest first.
     samples: VecDeque<(u64, Instant)>,
-    behind: BTreeMap<RaftId, Behind>,
     silent: BTreeMap<RaftId, Silence>,
 }
 
 impl Followers {
-    /// Records how far the followers are. `last` is the leader's last log index, and `matched` has the last index that
-    /// each follower has stored. Returns the followers that were far behind and have now caught up.
-    pub fn update_progress(&mut self, last: u64, matched: &[(RaftId, u64)], now: Instant) -> Vec<CaughtUp> {
+    /// Records the leader's last log index, from which the lags in time follow.
+    pub fn sample(&mut self, last: u64, now: Instant) {
         // Only growth is recorded, so the samples are sorted by index, and each says when its index was first seen.
         if self.samples.back().is_none_or(|(index, _)| *index < last) {
             if self.samples.len() == SAMPLES_MAX {
@@ -73,8 +47,6 @@ impl Followers {
             }
             self.samples.push_back((last, now));
         }
-        self.behind.retain(|id, _| matched.iter().any(|(known, _)| known == id));
-        matched.iter().filter_map(|(id, matched)| self.update_follower(*id, *matched, last, now)).collect()
     }
 
     /// Records for each follower whether it has answered recently. Returns the followers that have just been silent for
@@ -104,37 +76,6 @@ impl Followers {
     /// Whether this follower has been reported as [`Contact::Lost`], and has not answered since.
     pub fn is_silent(&self, follower: RaftId) -> bool {
         self.silent.get(&follower).is_some_and(|silence| silence.reported)
-    }
-
-    /// Tracks whether one follower, which has the log up to `matched`, is far behind the leader's index `last`. Returns
-    /// a report at the moment when it has caught up.
-    fn update_follower(&mut self, id: RaftId, matched: u64, last: u64, now: Instant) -> Option<CaughtUp> {
-        let lag = last.saturating_sub(matched);
-        match self.behind.get_mut(&id) {
-            // The two thresholds are far apart, so that a lag near one of them does not cause a series of events.
-            None if lag > BEHIND_ENTRIES => {
-                self.behind.insert(id, Behind { from: matched, since: now, matched });
-                None
-            }
-            Some(behind) if lag <= CAUGHT_UP_ENTRIES => {
-                let caught_up = CaughtUp { id, entries: matched - behind.from, took: now - behind.since };
-                self.behind.remove(&id);
-                Some(caught_up)
-            }
-            Some(behind) if behind.matched == matched => {
-                // The follower makes no progress, because it is down or receives a snapshot. If it has made none since
-                // it fell behind, move the start time, so that the reported duration covers only the catching up.
-                if behind.from == matched {
-                    behind.since = now;
-                }
-                None
-            }
-            Some(behind) => {
-                behind.matched = matched;
-                None
-            }
-            None => None,
-        }
     }
 
     /// For how long, at least, a follower that has the log up to `matched` has been lacking an entry of this leader.
@@ -167,7 +108,7 @@ impl Followers {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::{CaughtUp, Contact, Followers};
+    use super::{Contact, Followers};
     use crate::raft::types::RaftId;
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
@@ -178,7 +119,7 @@ mod tests {
         let at = |millis| start + Duration::from_millis(millis);
         let mut followers = Followers::default();
         for (last, millis) in [(10, 0), (20, 100), (20, 150), (30, 200)] {
-            followers.update_progress(last, &[], at(millis));
+            followers.sample(last, at(millis));
         }
         assert_eq!(followers.lag_ms(30, 30, at(400)), Some(0));
         assert_eq!(followers.lag_ms(20, 30, at(400)), Some(200), "entry 21 was first seen at 200");
@@ -187,20 +128,6 @@ mod tests {
         let lacks_for =
             [Some(30), Some(20), Some(5), None].map(|matched| followers.lacks_for(matched, at(400)).as_millis());
         assert_eq!(lacks_for, [0, 200, 400, 400]);
-    }
-
-    #[test]
-    fn a_catch_up_is_reported_once_and_starts_with_the_first_progress() {
-        let start = Instant::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        let mut followers = Followers::default();
-        let updates = [(5_000, 100, 0), (6_000, 100, 1_000), (6_000, 3_000, 1_100), (6_000, 3_000, 1_200)];
-        for (last, matched, millis) in updates {
-            assert_eq!(followers.update_progress(last, &[(SECOND, matched)], at(millis)), []);
-        }
-        let caught_up = CaughtUp { id: SECOND, entries: 5_900, took: Duration::from_millis(500) };
-        assert_eq!(followers.update_progress(6_000, &[(SECOND, 6_000)], at(1_500)), [caught_up]);
-        assert_eq!(followers.update_progress(6_010, &[(SECOND, 6_000)], at(1_600)), []);
     }
 
     #[test]
@@ -219,13 +146,5 @@ mod tests {
         assert_eq!(update(false, 9_000), (vec![], true));
         assert_eq!(update(true, 9_500), (vec![Contact::Back(SECOND, Duration::from_millis(8_500))], false));
         assert_eq!(update(true, 9_600), (vec![], false));
-    }
-
-    #[test]
-    fn a_small_lag_is_not_reported() {
-        let now = Instant::now();
-        let mut followers = Followers::default();
-        followers.update_progress(500, &[(SECOND, 0)], now);
-        assert_eq!(followers.update_progress(500, &[(SECOND, 500)], now), []);
     }
 }

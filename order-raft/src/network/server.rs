@@ -353,6 +353,7 @@ impl<P: RaftPeer> Server<P> {
     /// Raft. Records an event if the snapshot has advanced this replica's state.
     async fn install(&self, snapshot: IncomingSnapshot, from: RaftId) -> Result<SnapshotResponse<TypeConfig>> {
         let received = self.run_blocking(move || snapshot.finish()).await?;
+        let _installing = self.condition.installing.lock().await;
         let (term, event) = received.event();
         let covers = received.last_log_id();
         // Raft ignores a snapshot from a deposed leader, and one that is not ahead of what this replica has committed.

@@ -83,7 +83,7 @@ fn patience(node: &Node, report: &RaftMetrics) -> Option<Duration> {
 ///
 /// Links answer their pings whatever the disks do. openraft's own `quorum_loss_probe_interval` looks at acknowledgements
 /// instead, and would silence a new leader while its followers sync their votes to slow disks.
-fn reaches_quorum(node: &Node, report: &RaftMetrics) -> bool {
+pub(super) fn reaches_quorum(node: &Node, report: &RaftMetrics) -> bool {
     let members = &report.membership_config;
     let is_reached = |id: &RaftId| *id == node.raft_id || node.peers.get(*id).status().is_some();
     is_quorum(members, &members.voter_ids().filter(is_reached).collect())

@@ -1,4 +1,4 @@
-//! What a leader checks ten times a second: whether followers have fallen silent or caught up, whether an earlier
+//! What a leader checks ten times a second: whether followers have fallen silent, whether an earlier
 //! leader has left a membership change unfinished, and whether another replica should lead instead.
 
 use std::{
@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Node,
     handover::lag_entries,
+    heartbeats::reaches_quorum,
     log_purge::{limit_log_size, purge_log},
 };
 use crate::{
@@ -32,6 +33,9 @@ const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
 /// A replica that has heard no leader for this many ticks records the reason as an event. A normal election takes less
 /// time.
 const LEADERLESS_TICKS: u64 = 20;
+/// After this many ticks without a leader, a replica that reaches no majority records that. Its links need a moment to
+/// open after a start.
+const QUORUM_TICKS: u64 = 5;
 
 /// Runs the leader's periodic checks of its followers and of who should lead, until `shutdown`. The loop runs on every
 /// replica, because it also purges the log and reports a missing leader.
@@ -58,15 +62,19 @@ async fn run_ticks(node: &Node) -> ! {
         if tick.is_multiple_of(TICKS_PER_LOG_SIZE_CHECK) {
             limit_log_size(node, &report).await;
         }
+        let has_quorum = if report.state.is_leader() {
+            node.why_no_commit().is_none()
+        } else {
+            node.hears_leader() || reaches_quorum(node, &report) || (had_quorum && leaderless_ticks < QUORUM_TICKS)
+        };
+        match (std::mem::replace(&mut had_quorum, has_quorum), has_quorum) {
+            (true, false) => node.note_absence(EventDetails::QuorumLost),
+            (false, true) => node.events.note(report.current_term, EventDetails::QuorumBack),
+            _ => {}
+        }
         if report.state.is_leader() {
             update_followers(node, &report);
             leaderless_ticks = 0;
-            let has_quorum = node.why_no_commit().is_none();
-            if has_quorum != had_quorum {
-                let event = if has_quorum { EventDetails::QuorumBack } else { EventDetails::QuorumLost };
-                node.events.note(report.current_term, event);
-                had_quorum = has_quorum;
-            }
             // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
             // before it changes the membership.
             if node.admit().is_ok() {
@@ -82,7 +90,6 @@ async fn run_ticks(node: &Node) -> ! {
                 node.events.note(report.current_term, EventDetails::NoLeader { reason: node.why_no_leader() });
             }
             // Forget what this replica saw as the leader, because that will be out of date if it leads again.
-            had_quorum = true;
             node.frontends.reset();
             preference = Preference::default();
             placement.interrupt();
@@ -156,14 +163,10 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
     }
 }
 
-/// Updates the leader's view of its followers, and records an event for each one that was lost, is back, or has caught
-/// up.
+/// Updates the leader's view of its followers, and records an event for each one that was lost or is back.
 fn update_followers(node: &Node, report: &RaftMetrics) {
-    let replication = report.replication.iter().flatten();
-    let matched = replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index)));
-    let matched: Vec<(RaftId, u64)> = matched.filter(|(id, _)| *id != report.id).collect();
     let mut followers = node.followers.lock();
-    let caught_up = followers.update_progress(report.last_log_index.unwrap_or(0), &matched, Instant::now());
+    followers.sample(report.last_log_index.unwrap_or(0), Instant::now());
     let members = report.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != report.id);
     // A leader that sends no heartbeats gets no replies, and can judge a follower only by its link.
     let answers =
@@ -179,14 +182,6 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
             Contact::Back(id, after) => {
                 EventDetails::FollowerBack { replica: id.replica, silent_ms: after.as_millis() as u64 }
             }
-        };
-        node.events.note(report.current_term, event);
-    }
-    for follower in caught_up {
-        let event = EventDetails::CaughtUp {
-            replica: follower.id.replica,
-            entries: follower.entries,
-            took_ms: follower.took.as_millis() as u64,
         };
         node.events.note(report.current_term, event);
     }

@@ -3,13 +3,60 @@
 //! An entry can be *purged* once a snapshot covers it. But a follower that still lacks the entry then needs the whole
 //! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to
 //! need. [`limit_log_size`] protects the disk, and purges whatever the followers need. The loop in
-//! [`super::leader_duties`] calls both, on every replica.
+//! [`super::leader_duties`] calls both, on every replica. On request, [`Node::compact_log`] purges the whole log.
+
+use std::time::{Duration, Instant};
+
+use bazaar_protocol::{ApiError, ErrorKind};
 
 use super::Node;
 use crate::{
     network::messages::LinkKind,
     raft::types::{LogId, RaftId, RaftMetrics},
 };
+
+/// How long a requested compaction may take.
+const COMPACT_TIMEOUT: Duration = Duration::from_secs(10);
+const COMPACT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Takes a snapshot, and purges all entries that were applied before the call. Returns the index of the last one.
+    /// A follower that is down and lacks any of them will need the snapshot.
+    ///
+    /// # Errors
+    /// `overloaded` if that takes too long, for example because a working follower still needs the entries. `internal`
+    /// if the state is corrupt, or no snapshot can be taken. The log then stays as it is.
+    pub(crate) async fn compact_log(&self) -> Result<u64, ApiError> {
+        let through = self.state.applied_index();
+        let deadline = Instant::now() + COMPACT_TIMEOUT;
+        let covers = |entry: Option<LogId>| entry.is_some_and(|entry| entry.index >= through);
+        let failed = |kind, why: &str| Err(ApiError::new(kind, format!("cannot compact the log: {why}")));
+        loop {
+            let report = self.raft_metrics();
+            let obstacle = if covers(report.purged) {
+                return Ok(through);
+            } else if self.state.old_damage().is_some() {
+                return failed(ErrorKind::Internal, "the state is corrupt, and its repair needs the log");
+            } else if !covers(report.snapshot) {
+                // Raft ignores this while it builds a snapshot, which may be an older one.
+                self.start_snapshot().await?;
+                if let Some(problem) = self.state.snapshot_problem() {
+                    return failed(ErrorKind::Internal, &problem);
+                }
+                "the snapshot is not finished; try again"
+            } else {
+                if !is_needed(self, &report, through) {
+                    force_purge(self, &report, through).await;
+                }
+                "a follower is still catching up; try again"
+            };
+            if Instant::now() >= deadline {
+                return failed(ErrorKind::Overloaded, obstacle);
+            }
+            tokio::time::sleep(COMPACT_POLL_INTERVAL).await;
+        }
+    }
+}
 
 /// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
 /// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
@@ -23,6 +70,14 @@ pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
     // `through` is the last index to purge. There is nothing to do unless it is beyond what is purged already.
     let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
     let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
+    if !is_needed(node, report, through) {
+        // A trigger fails only when Raft has stopped, and then the process exits anyway.
+        let _ = node.raft.trigger().purge_log(through).await;
+    }
+}
+
+/// Whether a follower that is catching up may lack the entry at `index`.
+fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
     let is_catching_up = |id: RaftId| {
         let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
         // A follower that receives a snapshot counts even if it seems to have failed. The transfer can crowd out
@@ -30,11 +85,7 @@ pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
         let is_restoring = node.peers.get(id).state().is_restoring();
         is_restoring || (!has_failed && node.answered_recently(report, id))
     };
-    let mut followers = report.replication.iter().flatten();
-    if !followers.any(|(id, matched)| may_lack(*matched, through) && is_catching_up(*id)) {
-        // A trigger fails only when Raft has stopped, and then the process exits anyway.
-        let _ = node.raft.trigger().purge_log(through).await;
-    }
+    report.replication.iter().flatten().any(|(id, matched)| may_lack(*matched, index) && is_catching_up(*id))
 }
 
 /// Whether a follower may lack the entry at `index`. `matched` is the last entry that it is known to have. A new leader
@@ -78,28 +129,32 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
     let Some(first) = bounds.first else { return };
     let Some(last) = bounds.last else { return };
     let snapshot = report.snapshot.map(|last| last.index);
-    // A trigger fails only when Raft has stopped, and then the process exits anyway.
-    let _ = match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
-        LogAction::Keep => Ok(()),
-        LogAction::Snapshot => node.raft.trigger().snapshot().await,
+    match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
+        LogAction::Keep => {}
+        // A trigger fails only when Raft has stopped, and then the process exits anyway.
+        LogAction::Snapshot => drop(node.raft.trigger().snapshot().await),
         LogAction::PurgeThrough(index) => {
             tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
-            let purged = node.raft.trigger().purge_log(index).await;
-            // Raft postpones the purge while it sends these entries to a follower. A follower that is slower than the
-            // trades would delay the purge for ever, and this disk would fill. So close the link to each such follower,
-            // which ends the sending. The follower then gets a snapshot instead.
-            for (id, matched) in report.replication.iter().flatten() {
-                if may_lack(*matched, index)
-                    && let peer = node.peers.get(*id)
-                    && !peer.state().is_restoring()
-                    && let Some(link) = peer.link(LinkKind::Bulk)
-                {
-                    link.close();
-                }
-            }
-            purged
+            force_purge(node, report, index).await;
         }
-    };
+    }
+}
+
+/// Purges the log up to `index`, even if these entries are on their way to a follower.
+async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
+    let _ = node.raft.trigger().purge_log(index).await;
+    // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or is slower than the
+    // trades, would delay the purge for ever. So close the link to each such follower, which ends the sending. The
+    // follower then gets a snapshot instead.
+    for (id, matched) in report.replication.iter().flatten() {
+        if may_lack(*matched, index)
+            && let peer = node.peers.get(*id)
+            && !peer.state().is_restoring()
+            && let Some(link) = peer.link(LinkKind::Bulk)
+        {
+            link.close();
+        }
+    }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 //! | `peer_links.rs` | Keeps the links to all members open, and measures round trips, disks and clocks. |
 //! | `lease_times.rs` | Uses these measurements to shorten leases, and a new leader's wait for old ones. |
 //! | `leader_duties.rs` | Watches the followers, and hands over if another replica should lead. |
+//! | `catch_up.rs` | Records how this replica catches up after an absence. |
 //! | `log_purge.rs` | Deletes log entries that a snapshot covers. |
 //! | `sweeper.rs` | Ends expired holds. |
 //! | `upgrade.rs` | Raises the cluster version after a rolling upgrade. |
@@ -50,6 +51,7 @@
 //! creates the node and starts all jobs.
 
 mod capacity;
+mod catch_up;
 mod divergence;
 mod handover;
 mod health;
@@ -73,7 +75,10 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -83,7 +88,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
-    status::events::EventDetails,
+    status::events::{EventDetails, HealthCheck},
 };
 use bazaar_server::{Caller, RequestContext};
 use bazaar_shop::Operation;
@@ -164,6 +169,10 @@ pub struct Node {
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
+    /// The index at which the log ended when this replica last returned or lost its quorum.
+    absent_after: watch::Sender<u64>,
+    /// The last term in which a frontend has found this replica as the leader.
+    found_in_term: AtomicU64,
     /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
 }
@@ -243,6 +252,15 @@ impl Node {
     /// Whether this replica leads but cannot commit new entries, because no quorum stores them.
     fn is_stalled(&self, role: Role) -> bool {
         role == Role::Leader && self.why_no_commit().is_some()
+    }
+
+    /// Records the health checks with which a frontend has found this leader. Only the first frontend of each term
+    /// counts, or an unstable link would flood the event log.
+    pub(crate) fn note_found(&self, term: u64, mut checks: Vec<HealthCheck>) {
+        if term == self.status().term && self.found_in_term.swap(term, Ordering::Relaxed) != term {
+            checks.truncate(self.voters().len());
+            self.events.note(term, EventDetails::FoundByFrontend { checks });
+        }
     }
 
     /// Starts a snapshot.

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
-use bazaar_server::{Clock, Tls, link::isolation, storage::data_dir::CLUSTER_ID_FILE};
+use bazaar_server::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{
@@ -19,7 +19,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Node, capacity, divergence, handover::Handover, indexer, leader_duties, peer_links, repair, scrub, sweeper, upgrade,
+    Node, capacity, catch_up, divergence, handover::Handover, indexer, leader_duties, peer_links, repair, scrub,
+    sweeper, upgrade,
 };
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
@@ -119,11 +120,13 @@ pub(crate) async fn start(
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
+        absent_after: watch::Sender::default(),
+        found_in_term: 0.into(),
         heard_warnings: Mutex::default(),
         witnesses: Witnesses::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
-    node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });
+    node.note_absence(EventDetails::Started { starts: identity.starts });
     let granter = Arc::clone(&node);
     let leader = Arc::clone(&node);
     let publish = PublishTask {
@@ -150,12 +153,12 @@ pub(crate) async fn start(
     tasks.spawn(peer_links::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(check_data(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
-    // These two futures are not added to `tasks`, because they may finish while the replica keeps running.
+    // This future is not added to `tasks`, because it may finish while the replica keeps running.
     if node.rejoins {
         let rejoining = Arc::clone(&node);
         tokio::spawn(work.clone().run_until_cancelled_owned(async move { rejoining.rejoin().await }));
     }
-    tokio::spawn(work.clone().run_until_cancelled_owned(note_isolation(Arc::clone(&node))));
+    tasks.spawn(observe_absences(Arc::clone(&node), work.clone()));
     tasks.spawn(publish.run(links, work.clone()));
     let log = node.log.clone();
     let peer_server = PeerServerConfig {
@@ -198,14 +201,9 @@ async fn check_data(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(async { tokio::join!(divergence::watch(&node), scrub::repeat(&node)) }).await;
 }
 
-/// Records an event when `bazaar cluster isolate` cuts this replica off, and when the cut ends. The events are only for
-/// people: Raft must notice a cut by the silence.
-async fn note_isolation(node: Arc<Node>) {
-    let Some(mut state) = isolation::watch() else { return };
-    while state.changed().await.is_ok() {
-        let event = if *state.borrow_and_update() { EventDetails::Isolated } else { EventDetails::Healed };
-        node.events.note(node.status().term, event);
-    }
+/// Records this replica's absences and catch-ups as events, until `shutdown`.
+async fn observe_absences(node: Arc<Node>, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(async { tokio::join!(catch_up::note_signals(&node), catch_up::record(&node)) }).await;
 }
 
 /// Checks that at least one member, if any is known yet, is in the configuration. Otherwise the directory belongs to

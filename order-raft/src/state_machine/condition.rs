@@ -31,6 +31,8 @@ pub struct Condition {
     pub(crate) repair_obstacle: Problems<()>,
     /// Whether the disk of the data directory has enough free space.
     pub(crate) room: Mutex<Room>,
+    /// Held while a snapshot is installed, until the event for it is recorded.
+    pub(crate) installing: tokio::sync::Mutex<()>,
     progress: Mutex<Lag>,
 }
 
@@ -42,6 +44,7 @@ impl Condition {
             old_log_damage: OnceLock::new(),
             repair_obstacle: Problems::default(),
             room: Mutex::default(),
+            installing: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
         }
     }

@@ -115,6 +115,11 @@ async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()
         ensure!(told.contains(&format!("replica {voter} voted for replica {new}")), "{told}");
         // On a very busy machine, Raft's timer can notice a silence first, which leaves no event.
         ensure!(verb == "pause" || told.contains(&format!("the leader, replica {old}, has exited")), "{told}");
+        let checks = told.split_once("frontend: ").context("the frontend's step is missing")?.1;
+        let checks = checks.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(checks.split(", ").map(|check| &check[..1]).eq(["3", "2", "1"]), "{told}");
+        ensure!(checks.contains(&format!("{new} confirms that it leads term {}", view["term"])), "{told}");
+        ensure!(verb == "pause" || checks.contains(&format!("{old} is down")), "{told}");
         cluster.succeeds(&[undo, &old.to_string()])?;
         cluster.wait_healthy()?;
     }
@@ -151,5 +156,48 @@ async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -
     cluster.succeeds(&["restart", &first])?;
     event(&cluster, id, "quorum_back").await?;
     ensure!(raft(&cluster, id).await?["problem"].is_null());
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_return_names_the_replayed_entries_or_the_installed_snapshot() -> Result<()> {
+    let cluster = Local::start()?;
+    let applied = async |id| raft(&cluster, id).await?["log"]["applied"]["index"].as_u64().context("no entry");
+    for compacts in [false, true] {
+        for (verb, undo) in [("kill", "restart"), ("pause", "resume"), ("isolate", "heal")] {
+            let leader = leader(&cluster).await?;
+            let follower = leader % 3 + 1;
+            let name = follower.to_string();
+            let before = applied(leader).await?;
+            wait_until("the follower is up to date", || async {
+                (applied(follower).await.ok()? >= before).then_some(())
+            })
+            .await?;
+            cluster.succeeds(&[verb, &name])?;
+            // More entries than the leader sends ahead, which a paused follower would still find in its socket.
+            for number in 0..40 {
+                let (status, body) = cluster.prepared.trade(&format!("{before}-{number}"), "S0", "buy", 1).await?;
+                ensure!(status == 200, "{status} {body}");
+            }
+            let last = applied(leader).await?;
+            let expected = if compacts {
+                cluster.succeeds(&["compact"])?;
+                format!("replica {follower} installed a snapshot up to entry {last} ")
+            } else {
+                format!("by replaying entries {} to {last}", before + 1)
+            };
+            let told = if undo == "heal" { cluster.succeeds(&[undo])? } else { cluster.succeeds(&[undo, &name])? };
+            ensure!(told.contains(&expected) && told.contains("by snapshot") == compacts, "not {expected}:\n{told}");
+        }
+    }
+    // Every log is empty now, so the orders must come from the snapshots.
+    for name in ["1", "2", "3"] {
+        cluster.succeeds(&["kill", name])?;
+    }
+    let told = cluster.succeeds(&["restart", "1"])?;
+    ensure!(told.contains("replica 1 cannot catch up yet: 1 of 3 replicas"), "{told}");
+    let told = cluster.succeeds(&["restart", "2"])?;
+    ensure!(told.contains("was elected"), "{told}");
+    ensure!(cluster.prepared.trade("last", "S0", "buy", 1).await?.1["data"]["number"] == 241);
     Ok(())
 }

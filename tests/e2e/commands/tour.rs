@@ -45,7 +45,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     ensure!(status.success(), "{status}\n{progress}\n{out}");
     let report: Value = serde_json::from_str(&out)?;
     let promises = report["promises"].as_array().context("no promises in the report")?;
-    ensure!(report["ok"] == true && promises.len() == 9, "{report}");
+    ensure!(report["ok"] == true && promises.len() == 10, "{report}");
     ensure!(promises.iter().all(|promise| promise["passed"] == true), "{report}");
     for expected in [
         "1 of 7",
@@ -53,7 +53,10 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "voted for replica",
         "isolated replica-",
         "conflicting",
-        "from its log; the leader overwrites it",
+        "from its log; the leader overwrites",
+        "confirms that it leads term",
+        "by replaying entries",
+        "installed a snapshot up to entry",
         "killed replica-",
         "restarted replica-",
         " buy demo-",

@@ -12,7 +12,7 @@ use bazaar_protocol::{
         leases::FrontendStatus,
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
-    status::raft_view::{EntryView, RaftView},
+    status::raft_view::{EntryView, RaftView, SnapshotStart},
 };
 use bazaar_server::{Caller, dns};
 use bazaar_shop::Listing;
@@ -118,6 +118,12 @@ impl Replica {
     /// `POST /admin/transfer`: makes this leader hand its leadership to another replica.
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), Failure> {
         self.post::<Transfer>("/admin/transfer", &Transfer { to }, CHANGE_TIMEOUT).await.map(drop)
+    }
+
+    /// Makes the replica replace its log with a snapshot. Returns the index of the last purged entry.
+    pub async fn compact(&self) -> Result<u64, Failure> {
+        let SnapshotStart { purged, .. } = self.post("/admin/snapshot?compact=true", &(), CHANGE_TIMEOUT).await?;
+        purged.ok_or_else(|| Failure::Broken("the replica has kept its log".into()))
     }
 
     /// `GET /admin/backup`. The body of the response is the backup.

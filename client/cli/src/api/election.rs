@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bazaar_protocol::{
-    api::{Health, Role},
+    api::{Health, Role, frontends::LinkState},
     status::{
-        failover::{Failover, History, Step, UnixMs},
+        failover::{Action, Failover, History, Step, UnixMs},
         raft_view::RaftView,
     },
 };
@@ -14,11 +14,15 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::admin::Replica;
-use crate::output::exit::Failure;
+use crate::output::{exit::Failure, wrapped};
 
 /// How long to wait for a new leader. An election on slow disks takes a few seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long after the first commit to wait for a connected frontend to find the new leader.
+const FRONTEND_TIMEOUT_MS: UnixMs = 1_000.0;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The width of a step's sentence. With its time and the tour's indentation, it fits 80 columns.
+const SENTENCE_COLUMNS: usize = 68;
 
 /// What followed a fault.
 #[derive(Debug)]
@@ -46,20 +50,16 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
         let healths = join_all(survivors.iter().map(Replica::health)).await;
-        let members = healths.iter().flatten().map(|health| health.voters.len()).filter(|count| *count > 0);
-        let voters = members.max().unwrap_or(voters);
-        let left = healths.iter().filter(|health| may_vote(health)).count();
-        if left <= voters / 2 {
+        if let Some((left, voters)) = lacks_majority(&healths, voters) {
             return Aftermath::NoMajority { left, voters };
         }
-        let is_leading = |health: &&Health| health.role == Role::Leader && health.ready && !health.isolated;
-        if let Some(leader) = healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term) {
+        if let Some(leader) = leader_among(&healths) {
             let views = join_all(survivors.iter().map(Replica::raft)).await;
             let has_answered = views.iter().flatten().any(|view| view.id == leader.id);
             // Event times are rounded down, so an election may seem to precede its cause.
             match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
                 None if has_answered => return Aftermath::SameLeader,
-                Some(failover) if failover.ready().is_some() => return Aftermath::Failover(failover),
+                Some(failover) if is_complete(&failover, leader) => return Aftermath::Failover(failover),
                 // Only the leader's own events show its election, and they get the last step a moment late.
                 _ => {}
             }
@@ -67,6 +67,28 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
         sleep(POLL_INTERVAL).await;
     }
     Aftermath::NoLeader
+}
+
+/// Whether the new `leader` has recorded all steps that can be expected.
+fn is_complete(failover: &Failover, leader: &Health) -> bool {
+    let is_found = failover.time_of(|action| matches!(action, Action::RouteFound { .. })).is_some();
+    let has_frontend = leader.frontends.iter().any(|link| link.state == LinkState::Up);
+    failover.ready().is_some_and(|ready| is_found || !has_frontend || now() > ready + FRONTEND_TIMEOUT_MS)
+}
+
+/// The ready leader with the highest term.
+pub(super) fn leader_among(healths: &[Result<Health, Failure>]) -> Option<&Health> {
+    let is_leading = |health: &&Health| health.role == Role::Leader && health.ready && !health.isolated;
+    healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term)
+}
+
+/// If the running replicas with these `healths` are no majority, returns how many can vote, and the number of all
+/// voters. That is `configured` unless a replica reports it.
+pub(super) fn lacks_majority(healths: &[Result<Health, Failure>], configured: usize) -> Option<(usize, usize)> {
+    let members = healths.iter().flatten().map(|health| health.voters.len()).filter(|count| *count > 0);
+    let voters = members.max().unwrap_or(configured);
+    let left = healths.iter().filter(|health| may_vote(health)).count();
+    (left <= voters / 2).then_some((left, voters))
 }
 
 /// Whether a replica with this response can help to elect a leader. One that is slow or has just started still can.
@@ -83,22 +105,24 @@ fn find(term: u64, views: &[Result<RaftView, Failure>]) -> Option<Failover> {
     Failover::all(&History::of(views.iter().flatten())).into_iter().find(|failover| failover.term == term)
 }
 
-/// A step of a failover, as commands print it.
+/// A step of a failover or a catch-up, as commands print it.
 #[derive(Debug, Clone, Serialize)]
 pub struct Line {
-    /// Milliseconds since the fault.
+    /// Milliseconds since the fault or the return.
     after_ms: u64,
     what: String,
 }
 
-/// The steps of a failover, with their times counted from the fault at `since`.
-pub fn lines(failover: &Failover, since: UnixMs) -> Vec<Line> {
+/// Describes `steps`, with their times counted from the fault or the return at `since`.
+pub fn lines(steps: &[Step], since: UnixMs) -> Vec<Line> {
     let line = |step: &Step| Line { after_ms: (step.at - since).max(0.0).round() as u64, what: step.to_string() };
-    failover.steps.iter().map(line).collect()
+    steps.iter().map(line).collect()
 }
 
 /// Formats steps as a table without a final newline.
 pub fn text(lines: &[Line]) -> String {
-    let rows: Vec<String> = lines.iter().map(|Line { after_ms, what }| format!("{after_ms:>5} ms  {what}")).collect();
-    rows.join("\n")
+    let row = |Line { after_ms, what }: &Line| {
+        format!("{after_ms:>5} ms  {}", wrapped(what, SENTENCE_COLUMNS).replace('\n', "\n          "))
+    };
+    lines.iter().map(row).collect::<Vec<_>>().join("\n")
 }

@@ -14,6 +14,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod catch_up;
 pub mod election;
 mod explain;
 pub mod frontend;

@@ -33,7 +33,13 @@ impl LocalCluster {
         let was_isolated = self.health_of(process).await.map(|health| health.isolated);
         let at = election::now();
         match was_isolated {
-            Some(true) => return Ok(Outcome { message: format!("{name} is already isolated; nothing changed"), at }),
+            Some(true) => {
+                return Ok(Outcome {
+                    message: format!("{name} is already isolated; nothing changed"),
+                    at,
+                    returned: Vec::new(),
+                });
+            }
             Some(false) => process.isolate()?,
             None => {
                 bail!(CliError::new(
@@ -44,16 +50,20 @@ impl LocalCluster {
         }
         // Wait until the replica reports that it is isolated.
         self.wait_for(process, |health| health.isolated).await?;
-        Ok(Outcome { message: format!("isolated {name} from the other replicas"), at })
+        Ok(Outcome { message: format!("isolated {name} from the other replicas"), at, returned: Vec::new() })
     }
 
-    /// Ends the isolation of all replicas. Returns a message for the user.
-    pub(crate) async fn heal(&self) -> Result<String> {
+    /// Ends the isolation of all replicas.
+    pub(crate) async fn heal(&self) -> Result<Outcome> {
+        let returned = self.isolated().await?;
+        let at = election::now();
         let running = self.folder.all_running()?;
         let replicas = running.values().filter(|process| matches!(process.label.name, Name::Replica(_)));
         let messages = try_join_all(replicas.map(|process| self.heal_replica(process))).await?;
         let messages: Vec<String> = messages.into_iter().flatten().collect();
-        Ok(if messages.is_empty() { "no replica is isolated; nothing changed".into() } else { messages.join("\n") })
+        let message =
+            if messages.is_empty() { "no replica is isolated; nothing changed".into() } else { messages.join("\n") };
+        Ok(Outcome { message, at, returned })
     }
 
     /// Ends the isolation of one replica. Returns a message for the user, or `None` if the replica was not isolated.
@@ -81,9 +91,7 @@ impl LocalCluster {
 
     /// The replicas that say that they are isolated.
     pub(crate) async fn isolated(&self) -> Result<Vec<ReplicaId>> {
-        let mut running = self.folder.all_running()?;
-        running.retain(|_, process| process.is_paused().is_ok_and(|is_paused| !is_paused));
-        let replicas: Vec<_> = running.values().filter_map(|process| self.client_of(process)).collect();
+        let replicas = self.responsive_replicas()?;
         let healths = join_all(replicas.iter().map(|replica| replica.health())).await;
         Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
     }

@@ -155,6 +155,8 @@ pub struct Outcome {
     pub message: String,
     /// When the process got its signal.
     pub at: UnixMs,
+    /// The replicas that were brought back, and now catch up.
+    pub returned: Vec<ReplicaId>,
 }
 
 /// A cluster on this machine, identified by its data directory. Its processes may or may not be running.
@@ -323,10 +325,38 @@ impl LocalCluster {
 
     /// Waits until the replicas have dealt with the loss of `victim` at the time `since`, and returns what they did.
     pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<Aftermath> {
-        let mut running = self.folder.all_running()?;
-        running.retain(|name, process| *name != victim && process.is_paused().is_ok_and(|is_paused| !is_paused));
-        let survivors: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
+        let mut survivors = self.responsive_replicas()?;
+        survivors.retain(|replica| Name::Replica(replica.id) != victim);
         Ok(election::aftermath(&survivors, self.context.cluster()?.replicas.len(), since).await)
+    }
+
+    /// Clients for the replicas that are running and not paused.
+    pub(crate) fn responsive_replicas(&self) -> Result<Vec<Replica>> {
+        let mut running = self.folder.all_running()?;
+        running.retain(|_, process| process.is_paused().is_ok_and(|is_paused| !is_paused));
+        Ok(running.values().filter_map(|process| self.client_of(process)).collect())
+    }
+
+    /// Makes every responsive replica replace its log with a snapshot, so that it does not matter which one leads
+    /// later. Returns a message for the user.
+    pub(crate) async fn compact(&self) -> Result<String> {
+        let replicas = self.responsive_replicas()?;
+        let compactions = replicas.iter().map(async |replica| {
+            let name = Name::Replica(replica.id);
+            if replica.health().await.is_ok_and(|health| health.role == Role::Joining) {
+                return Ok(format!("{name} has no log; nothing changed"));
+            }
+            match replica.compact().await {
+                Ok(index) => Ok(format!("{name} replaced its log up to entry {index} with a snapshot")),
+                Err(failure) => Err(CliError::caused_by(&failure, format!("{name}: {failure}"))),
+            }
+        });
+        let lines = join_all(compactions).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if lines.is_empty() {
+            let why = format!("all replicas are stopped or paused; see: {}", advice::command("cluster status"));
+            bail!(CliError::new(Exit::Unavailable, why));
+        }
+        Ok(lines.join("\n"))
     }
 
     /// Returns an HTTP client for a process, or `None` if it is not a replica. The client uses the addresses with which
@@ -347,12 +377,13 @@ impl LocalCluster {
             must_be_configured(name, &self.context.cluster()?, self.folder.frontends())?;
         }
         let at = election::now();
-        let message = match (verb, process) {
+        let mut has_returned = verb == Verb::Restart;
+        let message: Result<String> = match (verb, process) {
             (Verb::Isolate, _) if !matches!(name, Name::Replica(_)) => {
                 bail!(CliError::new(Exit::Usage, "only a replica can be isolated; name its number, or leader"))
             }
             (Verb::Isolate, Some(process)) => return self.connected()?.isolate(&process).await,
-            (Verb::Heal, _) => self.connected()?.heal().await,
+            (Verb::Heal, _) => return self.connected()?.heal().await,
             (Verb::Restart, _) => {
                 self.connected()?.restart(name).await?;
                 Ok(format!("restarted {name}"))
@@ -380,19 +411,20 @@ impl LocalCluster {
                 Ok(format!("paused {name} (pid {})", process.pid))
             }
             (Verb::Resume, Some(process)) => {
-                let was_paused = process.is_paused()?;
+                has_returned = process.is_paused()?;
                 // Send SIGCONT even if the process seems to run: the SIGSTOP of an interrupted `pause` may not have
                 // taken effect yet.
                 process.resume().await?;
                 self.folder.forget_leader(name);
-                Ok(if was_paused {
+                Ok(if has_returned {
                     format!("resumed {name} (pid {})", process.pid)
                 } else {
                     format!("{name} is not paused; nothing changed")
                 })
             }
         };
-        Ok(Outcome { message: message?, at })
+        let returned = Vec::from_iter(name.replica().filter(|_| has_returned));
+        Ok(Outcome { message: message?, at, returned })
     }
 
     /// Stops a process if it runs, starts it, and waits until it is ready. The checks come first, so that a mistake in

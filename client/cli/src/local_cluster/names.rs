@@ -23,6 +23,13 @@ pub enum Name {
     Frontend(u16),
 }
 
+impl Name {
+    /// The id, if this is a replica.
+    pub fn replica(self) -> Option<ReplicaId> {
+        if let Self::Replica(id) = self { Some(id) } else { None }
+    }
+}
+
 impl fmt::Display for Name {
     /// Writes the name as files and messages use it, such as `replica-2`. The first frontend is plain `frontend`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

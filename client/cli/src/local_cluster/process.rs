@@ -85,8 +85,11 @@ impl Running {
         if !self.signal(Signal::TERM)? {
             return Ok(());
         }
-        // A paused process handles SIGTERM only when it runs again, so send SIGCONT too.
-        self.signal(Signal::CONT)?;
+        // A paused process handles SIGTERM only when it runs again, so send SIGCONT too. Any other replica would
+        // record a pause that never happened.
+        if self.is_paused().unwrap_or(true) {
+            self.signal(Signal::CONT)?;
+        }
         if let Ok(exited) = timeout(SIGNAL_TIMEOUT, self.wait_for(ProcessState::Exited)).await {
             return exited;
         }

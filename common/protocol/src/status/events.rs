@@ -52,9 +52,11 @@ pub enum EventDetails {
     Elected,
     /// The new leader has applied an entry of its own term, and accepts trades.
     Ready,
-    /// The leader cannot commit, because no majority stores its entries.
+    /// A frontend has chosen this leader. `checks` is what it knew of each voter, highest id first.
+    FoundByFrontend { checks: Vec<HealthCheck> },
+    /// No majority stores this leader's entries, or this follower reaches neither a leader nor a majority.
     QuorumLost,
-    /// The leader can commit again.
+    /// The replica is part of a majority again.
     QuorumBack,
     /// The replica is no longer the leader.
     SteppedDown { successor: Option<u64> },
@@ -86,8 +88,8 @@ pub enum EventDetails {
     Promoting { replica: u64 },
     /// The leader removes a member.
     Removing { replica: u64 },
-    /// A follower that lagged has the whole log again.
-    CaughtUp { replica: u64, entries: u64, took_ms: u64 },
+    /// After a start, a pause or a partition, the replica has applied all that the leader had committed.
+    CaughtUp(CaughtUp),
     /// A follower stopped responding.
     FollowerLost { replica: u64, reason: String },
     /// A follower responds again.
@@ -96,10 +98,86 @@ pub enum EventDetails {
     Isolated,
     /// `bazaar cluster heal` has ended that.
     Healed,
+    /// `bazaar cluster resume` has ended a pause.
+    Resumed,
     /// An event of another version, which only its sentence describes.
     #[default]
     #[serde(other)]
     Other,
+}
+
+/// How a replica has caught up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CaughtUp {
+    /// The leader at that time, which may be the replica itself.
+    pub leader: u64,
+    /// Whether the replica installed a snapshot.
+    pub by_snapshot: bool,
+    /// How many entries it received and applied, not counting those in a snapshot.
+    pub entries: u64,
+    /// The last entry that it has applied.
+    pub index: u64,
+    /// The time since it first heard from the leader.
+    pub took_ms: u64,
+}
+
+impl fmt::Display for CaughtUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { by_snapshot, entries, index, took_ms, .. } = *self;
+        let replayed = match entries {
+            0 | 1 => format!("entry {index}"),
+            _ => format!("entries {} to {index}", index.saturating_sub(entries - 1)),
+        };
+        match (by_snapshot, entries) {
+            (false, 0) => write!(f, "is up to date, and had missed no entries"),
+            (false, _) => write!(f, "caught up in {took_ms} ms by replaying {replayed}"),
+            (true, 0) => write!(f, "caught up in {took_ms} ms by snapshot"),
+            (true, _) => write!(f, "caught up in {took_ms} ms by snapshot and {replayed}"),
+        }
+    }
+}
+
+/// What a frontend last heard from one replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HealthCheck {
+    pub replica: u64,
+    pub result: CheckResult,
+    /// The term that the replica reported; 0 if it did not respond.
+    pub term: u64,
+}
+
+/// The result of a frontend's health check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckResult {
+    /// The connection was closed or refused.
+    Down,
+    /// The replica has not responded in time, or not yet.
+    Silent,
+    /// The replica rejects the frontend, for example because it has no data.
+    Rejected,
+    /// The replica is a follower or a learner.
+    Follower,
+    Candidate,
+    /// The replica last reported that it leads, but it is not ready or has an older term.
+    StaleLeader,
+    Leader,
+}
+
+impl HealthCheck {
+    /// Describes a round of health checks, such as "3 is down, 2 confirms that it leads term 2".
+    pub fn describe(checks: &[Self]) -> String {
+        let describe = |&Self { replica, result, term }| match result {
+            CheckResult::Down => format!("{replica} is down"),
+            CheckResult::Silent => format!("{replica} is silent"),
+            CheckResult::Rejected => format!("{replica} rejects the check"),
+            CheckResult::Follower => format!("{replica} follows"),
+            CheckResult::Candidate => format!("{replica} is a candidate"),
+            CheckResult::StaleLeader => format!("{replica} last claimed term {term}"),
+            CheckResult::Leader => format!("{replica} confirms that it leads term {term}"),
+        };
+        checks.iter().map(describe).collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// Why a replica does not vote for a candidate (Raft paper, figure 2; dissertation, section 4.2.3).
@@ -138,6 +216,11 @@ impl RaftEvent {
         Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
     }
 
+    /// Whether the replica came back from a crash, a stop, a pause or a cut.
+    pub fn is_return(&self) -> bool {
+        matches!(self.details, EventDetails::Started { .. } | EventDetails::Healed | EventDetails::Resumed)
+    }
+
     /// Whether the replica became the leader.
     pub fn is_election(&self) -> bool {
         self.details == EventDetails::Elected
@@ -148,12 +231,16 @@ impl EventDetails {
     /// The category of this event, as in the field `kind` of `RaftEvent`.
     fn kind(&self) -> &'static str {
         match self {
-            Self::Started { .. } | Self::SetAside { .. } | Self::Stopping => "process",
+            Self::Started { .. } | Self::SetAside { .. } | Self::Stopping | Self::Resumed => "process",
             Self::StoodForElection | Self::LeaderLost { .. } | Self::Elected | Self::Ready => "election",
             Self::Voted { .. } | Self::VoteRefused { .. } => "vote",
             Self::Truncated { .. } => "log",
             Self::SteppedDown { .. } => "step_down",
-            Self::LeaderChanged { .. } | Self::NoLeader { .. } | Self::QuorumLost | Self::QuorumBack => "leader",
+            Self::LeaderChanged { .. }
+            | Self::NoLeader { .. }
+            | Self::QuorumLost
+            | Self::QuorumBack
+            | Self::FoundByFrontend { .. } => "leader",
             Self::Transferring { .. } | Self::TransferFailed { .. } => "transfer",
             Self::Snapshot { .. }
             | Self::SnapshotSent { .. }
@@ -164,7 +251,7 @@ impl EventDetails {
             | Self::AddingLearner { .. }
             | Self::Promoting { .. }
             | Self::Removing { .. } => "membership",
-            Self::CaughtUp { .. } => "catch_up",
+            Self::CaughtUp(_) => "catch_up",
             Self::FollowerLost { .. } | Self::FollowerBack { .. } | Self::Isolated | Self::Healed => "contact",
             Self::Other => "other",
         }
@@ -208,7 +295,7 @@ impl fmt::Display for EventDetails {
             Self::Healed => write!(f, "is no longer cut off"),
             Self::Elected => write!(f, "elected leader"),
             Self::Ready => write!(f, "accepts trades"),
-            Self::QuorumLost => write!(f, "has lost its majority, and cannot commit"),
+            Self::QuorumLost => write!(f, "has lost its majority"),
             Self::QuorumBack => write!(f, "has a majority again"),
             Self::SteppedDown { successor: Some(id) } => write!(f, "stepped down; replica {id} is the new leader"),
             Self::SteppedDown { successor: None } => write!(f, "stepped down; no new leader yet"),
@@ -234,9 +321,9 @@ impl fmt::Display for EventDetails {
             Self::AddingLearner { replica } => write!(f, "adding replica {replica} as a learner"),
             Self::Promoting { replica } => write!(f, "promoting replica {replica} to a voter"),
             Self::Removing { replica } => write!(f, "removing replica {replica}"),
-            Self::CaughtUp { replica, entries, took_ms } => {
-                write!(f, "replica {replica} has caught up: {entries} log entries in {:.1} s", seconds(took_ms))
-            }
+            Self::CaughtUp(result) => result.fmt(f),
+            Self::Resumed => write!(f, "was resumed"),
+            Self::FoundByFrontend { checks } => write!(f, "was found by a frontend: {}", HealthCheck::describe(checks)),
             Self::FollowerBack { replica, silent_ms } => {
                 write!(f, "replica {replica} responds again after {:.1} s", seconds(silent_ms))
             }

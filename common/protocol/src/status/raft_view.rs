@@ -182,6 +182,15 @@ pub struct FollowerView {
     pub problem: Option<String>,
 }
 
+/// The response to `POST /admin/snapshot`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotStart {
+    pub started: bool,
+    /// After a compaction: the index of the last entry that was purged from the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purged: Option<u64>,
+}
+
 /// Disk space that a replica uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskView {

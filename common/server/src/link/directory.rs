@@ -12,6 +12,7 @@ use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
     api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
     internal::StatusReport,
+    status::events::{CheckResult, HealthCheck},
 };
 
 use super::handshake::wrong_cluster;
@@ -147,6 +148,26 @@ impl Directory {
         found
     }
 
+    /// The latest result for each voter, highest id first.
+    pub fn health_checks(&self) -> Vec<HealthCheck> {
+        let leader = self.leader().map(|(id, _)| id);
+        let check = |(&id, replica): (&ReplicaId, &Replica)| {
+            let result = match &replica.health {
+                None | Some(Err(CallError::Timeout)) => CheckResult::Silent,
+                Some(Err(CallError::Refused | CallError::Broken(_))) => CheckResult::Down,
+                Some(Err(CallError::Untrusted(_) | CallError::Api(_))) => CheckResult::Rejected,
+                Some(Ok((_, report))) => match report.role {
+                    Role::Leader if leader == Some(id) => CheckResult::Leader,
+                    Role::Leader => CheckResult::StaleLeader,
+                    Role::Candidate => CheckResult::Candidate,
+                    Role::Follower | Role::Learner | Role::Joining => CheckResult::Follower,
+                },
+            };
+            HealthCheck { replica: id, result, term: self.report(id).map_or(0, |report| report.term) }
+        };
+        self.voters().rev().map(check).collect()
+    }
+
     /// Detects that this process cannot reach the leader although followers can. Returns the ids of each such follower and
     /// of the leader, in this order.
     pub fn unreachable_leader(&self) -> Vec<(ReplicaId, ReplicaId)> {
@@ -192,7 +213,7 @@ impl Directory {
     }
 
     /// Iterates over the replicas that have a vote, with their ids.
-    fn voters(&self) -> impl Iterator<Item = (&ReplicaId, &Replica)> {
+    fn voters(&self) -> impl DoubleEndedIterator<Item = (&ReplicaId, &Replica)> {
         self.replicas.iter().filter(|(_, replica)| replica.is_voter)
     }
 

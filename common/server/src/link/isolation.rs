@@ -11,7 +11,7 @@
 use std::{io, pin::pin, sync::OnceLock};
 
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     sync::watch,
 };
 
@@ -52,6 +52,14 @@ pub fn is_isolated() -> bool {
 /// Returns a receiver that tells when this process is cut off and reconnected. `None` unless [`enable`] was called.
 pub fn watch() -> Option<watch::Receiver<bool>> {
     IS_ISOLATED.get().map(watch::Sender::subscribe)
+}
+
+/// Yields whenever this process continues after a pause (SIGCONT).
+///
+/// # Errors
+/// If the signal handler cannot be installed.
+pub fn resumptions() -> io::Result<Signal> {
+    signal(SignalKind::from_raw(rustix::process::Signal::CONT.as_raw()))
 }
 
 /// Tells one link whether it must stand still because this replica is isolated.

@@ -251,6 +251,9 @@ impl Replicas {
                 Some((replica, report)) if before != Some(replica) => {
                     tracing::info!(replica, term = report.term, "found the leader");
                     *self.lost_leader_at.lock() = None;
+                    if let Some(link) = self.link(replica).filter(|_| self.own == Identity::Frontend) {
+                        link.send(&ToReplica::Found { term: report.term, checks: directory.health_checks() }, None);
+                    }
                 }
                 None if before.is_some() => {
                     tracing::info!(replica = before, "lost the leader; checking the others");

@@ -520,7 +520,7 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }
                 ToReplica::Read(queries, caller) => link.reply(caller, &world.reads(id, &queries).map_err(Into::into)),
-                ToReplica::Lead => {}
+                ToReplica::Lead | ToReplica::Found { .. } => {}
                 ToReplica::Leave => return,
             }
         }

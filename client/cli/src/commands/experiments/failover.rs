@@ -346,7 +346,7 @@ impl Experiment<'_> {
             leader,
             successor: failover.as_ref().map_or(leader, |failover| failover.leader),
             gap,
-            steps: failover.map(|failover| election::lines(&failover, fault_at)).unwrap_or_default(),
+            steps: failover.map(|failover| election::lines(&failover.steps, fault_at)).unwrap_or_default(),
             longest_pause_ms,
             down_s,
             away_s,

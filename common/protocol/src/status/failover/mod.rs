@@ -1,8 +1,8 @@
-//! The account of a failover: who noticed it, who voted for whom, and who won.
+//! The account of a failover: who noticed it, who voted for whom, who won, and how the old leader caught up.
 //!
 //! Each replica records only its own part of an election. [`Failover::all`] puts the events of several replicas together
 //! into a list of steps. `bazaar cluster kill`, `bazaar failover`, the tour and the dashboard all show these steps, so
-//! they tell the same story.
+//! they tell the same story. [`CatchUp`] does the same for the return of a replica.
 //!
 //! # Which events belong to a failover
 //!
@@ -24,7 +24,10 @@
 //!    4 ms  replica 1 voted for replica 2
 //!    5 ms  replica 2 was elected, and leads term 8
 //!    8 ms  replica 2 committed its first entry, and accepts trades
+//!    9 ms  frontend: 3 is down, 2 confirms that it leads term 8, 1 follows
 //! ```
+
+mod catch_up;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,8 +37,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::catch_up::CatchUp;
 use super::{
-    events::{EventDetails, RaftEvent, Refusal},
+    events::{CaughtUp, EventDetails, HealthCheck, RaftEvent, Refusal},
     raft_view::RaftView,
 };
 use crate::ReplicaId;
@@ -68,6 +72,11 @@ impl<'a> History<'a> {
             _ => None,
         };
         self.0.iter().filter_map(leader_in).collect()
+    }
+
+    /// The replicas that have recorded any event.
+    fn replicas(&self) -> BTreeSet<ReplicaId> {
+        self.0.iter().map(|(id, _)| *id).collect()
     }
 
     /// The events of one replica, oldest first.
@@ -140,11 +149,17 @@ pub enum Action {
     },
     /// The new leader has committed an entry of its own term.
     Ready,
-    /// The cut of the old leader has ended.
+    /// The replica reached no majority, so it could neither commit nor hold an election.
+    QuorumLost,
+    /// The same replica reached a majority again.
+    QuorumBack,
+    /// The cut of the replica has ended.
     Healed,
-    /// The process of the old leader has started again.
+    /// The process of the replica has started again.
     Restarted,
-    /// The old leader has learned of a higher term.
+    /// The pause of the replica has ended.
+    Resumed,
+    /// The replica has learned of a higher term.
     SteppedDown {
         term: u64,
     },
@@ -153,12 +168,20 @@ pub enum Action {
         first: u64,
         last: u64,
     },
+    /// The replica installed a snapshot of the log up to `index`.
+    Installed {
+        from: ReplicaId,
+        index: u64,
+    },
+    CaughtUp(CaughtUp),
     /// The frontend got no more answers to its trades.
     TradesStalled,
     /// The frontend gave up on the old leader.
     RouteLost,
-    /// The frontend found the new leader.
-    RouteFound,
+    /// The first frontend found the new leader. `checks` is what it knew of each voter, highest id first.
+    RouteFound {
+        checks: Vec<HealthCheck>,
+    },
     /// The frontend got the first answer to a trade from the new leader.
     TradeAnswered,
 }
@@ -180,6 +203,13 @@ impl fmt::Display for Step {
             }
             Action::Elected { term } => write!(f, "{replica} was elected, and leads term {term}"),
             Action::Ready => write!(f, "{replica} committed its first entry, and accepts trades"),
+            Action::QuorumLost => write!(f, "{replica} could not reach a majority: the quorum was lost"),
+            Action::QuorumBack => write!(f, "{replica} reached a majority again: the quorum was restored"),
+            Action::Resumed => write!(f, "{replica} was resumed"),
+            Action::Installed { from, index } => {
+                write!(f, "{replica} installed a snapshot up to entry {index} from replica {from}")
+            }
+            Action::CaughtUp(result) => write!(f, "{replica} {result}"),
             Action::Healed => write!(f, "{replica} was reconnected"),
             Action::Restarted => write!(f, "{replica} was started again"),
             Action::SteppedDown { term } => write!(f, "{replica} learned of term {term}, and became a follower"),
@@ -191,7 +221,7 @@ impl fmt::Display for Step {
             }
             Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not answer them"),
             Action::RouteLost => write!(f, "the frontend stopped sending trades to {replica}"),
-            Action::RouteFound => write!(f, "the frontend found the new leader, {replica}"),
+            Action::RouteFound { checks } => write!(f, "frontend: {}", HealthCheck::describe(checks)),
             Action::TradeAnswered => write!(f, "{replica} answered its first trade"),
         }
     }
@@ -211,7 +241,13 @@ impl Step {
             }
             EventDetails::Elected => Action::Elected { term: event.term },
             EventDetails::Ready => Action::Ready,
+            EventDetails::FoundByFrontend { checks } => Action::RouteFound { checks },
+            EventDetails::QuorumLost => Action::QuorumLost,
+            EventDetails::QuorumBack => Action::QuorumBack,
             EventDetails::Healed => Action::Healed,
+            EventDetails::Resumed => Action::Resumed,
+            EventDetails::SnapshotInstalled { from, index, .. } => Action::Installed { from, index },
+            EventDetails::CaughtUp(result) => Action::CaughtUp(result),
             EventDetails::Started { .. } => Action::Restarted,
             EventDetails::SteppedDown { .. } | EventDetails::LeaderChanged { leader: Some(_) } => {
                 Action::SteppedDown { term: event.term }
@@ -252,12 +288,33 @@ impl Failover {
             });
         }
         failovers.sort_by_key(|failover| failover.term);
+        let catch_ups = CatchUp::all(history);
         for failover in &mut failovers {
             failover.add_election(history);
             failover.add_fate_of_old_leader(history);
             failover.add_overwritten_entries(history);
+            failover.add_frontend(history);
+            let term = failover.term;
+            for catch_up in catch_ups.iter().filter(|it| it.term == term && it.follows_failover()) {
+                failover.add_catch_up(catch_up);
+            }
+            failover.add_lost_quorum(history);
         }
         failovers
+    }
+
+    /// Adds those steps of a catch-up that this failover does not have yet.
+    pub fn add_catch_up(&mut self, catch_up: &CatchUp) {
+        for step in &catch_up.steps {
+            let says_the_same = |other: &Step| match (&other.action, &step.action) {
+                _ if other.replica != step.replica => false,
+                (Action::Voted { term: voted, .. }, Action::SteppedDown { term }) => voted == term,
+                (known, new) => known == new,
+            };
+            if !self.steps.iter().any(says_the_same) {
+                self.add(step.clone());
+            }
+        }
     }
 
     /// Adds a step behind all that did not happen later.
@@ -348,9 +405,7 @@ impl Failover {
         let was_in_old_term = |replica: &ReplicaId| {
             let last = history.of_replica(*replica).rfind(|event| (event.unix_ms as UnixMs) < began);
             // A replica that has only just returned may have missed the old leader's end.
-            let has_returned =
-                |event: &RaftEvent| matches!(event.details, EventDetails::Started { .. } | EventDetails::Healed);
-            *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term && !has_returned(event))
+            *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term && !event.is_return())
         };
         self.followers = self.steps.iter().map(|step| step.replica).filter(was_in_old_term).collect();
         for step in later {
@@ -379,12 +434,56 @@ impl Failover {
             let is_vote = |other: &Step| other.replica == step.replica && matches!(other.action, Action::Voted { .. });
             match step.action {
                 Action::Healed if was_cut => self.add(step),
-                Action::Restarted => self.add(step),
+                Action::Restarted | Action::Resumed => self.add(step),
                 // A vote for its successor has said the same, and says it at the right time.
                 Action::SteppedDown { .. } if self.steps.iter().any(|it| it.at <= step.at && is_vote(it)) => {}
                 Action::SteppedDown { term } if term > self.old_term => self.add(step),
                 _ => {}
             }
+        }
+    }
+
+    /// Adds the health checks with which the first frontend found the new leader.
+    fn add_frontend(&mut self, history: &History<'_>) {
+        let in_new_term = history.of_replica(self.leader).filter(|event| event.term == self.term);
+        let mut steps = in_new_term.filter_map(|event| Step::of(self.leader, event));
+        if let Some((step, ready)) =
+            steps.find(|step| matches!(step.action, Action::RouteFound { .. })).zip(self.ready())
+        {
+            self.add(Step { at: step.at.max(ready), ..step });
+        }
+    }
+
+    /// Adds when the quorum was lost and restored, if the election had to wait for that.
+    fn add_lost_quorum(&mut self, history: &History<'_>) {
+        let stood = self.time_of(|action| *action == Action::Stood { term: self.term }).unwrap_or(self.elected);
+        let has_elected = |step: &&Step| match step.action {
+            Action::Elected { term } | Action::Voted { term, .. } => term == self.term && step.at <= self.elected,
+            _ => false,
+        };
+        let losses = self.steps.iter().filter(has_elected).filter_map(|&Step { replica, .. }| {
+            // A loss that was followed by a catch-up has ended under an earlier leader.
+            let earlier = history.of_replica(replica).rev().skip_while(|event| event.unix_ms as UnixMs > stood);
+            let open: Vec<_> =
+                earlier.take_while(|event| !matches!(event.details, EventDetails::CaughtUp(_))).collect();
+            let lost = open.iter().find(|event| event.details == EventDetails::QuorumLost)?;
+            // Prefer a replica that was there all the time. An isolated one loses its majority before the cluster does.
+            let was_absent = open.iter().any(|event| event.is_return());
+            Some((was_absent, lost.unix_ms, replica))
+        });
+        let Some((_, lost_ms, replica)) = losses.min() else { return };
+        self.add(Step { at: lost_ms as UnixMs, replica, action: Action::QuorumLost });
+        let mut later = history.of_replica(replica).filter(|event| event.unix_ms >= lost_ms);
+        if let Some(back) = later.find(|event| event.details == EventDetails::QuorumBack) {
+            // Replicas look for their quorum only ten times a second, so the election that it allows can be faster.
+            let noticed = self.caused().filter(|at| *at > lost_ms as UnixMs);
+            let at = noticed.unwrap_or(stood).min(back.unix_ms as UnixMs);
+            let is_earlier = |step: &Step| {
+                step.at <= at
+                    && !(step.at == at && matches!(step.action, Action::Noticed { .. } | Action::Stood { .. }))
+            };
+            let place = self.steps.iter().take_while(|step| is_earlier(step)).count();
+            self.steps.insert(place, Step { at, replica, action: Action::QuorumBack });
         }
     }
 

@@ -160,3 +160,83 @@ fn a_return_after_the_new_leader_was_replaced_too_is_left_out() {
         story(vec![(3, 8_650, 7, Isolated), (3, 12_000, 7, Healed), (3, 12_400, 9, SteppedDown { successor: None })]);
     assert_eq!(steps[1..], story(vec![]));
 }
+
+fn caught_up(by_snapshot: bool, entries: u64) -> EventDetails {
+    EventDetails::CaughtUp(super::CaughtUp { leader: 2, by_snapshot, entries, index: 500, took_ms: 30 })
+}
+
+#[test]
+fn the_story_goes_on_until_the_old_leader_has_caught_up() {
+    let steps = story(vec![
+        (3, 12_000, 7, Started { starts: 2 }),
+        (3, 12_010, 8, LeaderChanged { leader: Some(2) }),
+        (3, 12_030, 8, SnapshotInstalled { from: 2, index: 490, bytes: 1 }),
+        (3, 12_040, 8, caught_up(true, 10)),
+        // A later return in the same term is another story.
+        (3, 15_000, 8, Resumed),
+        (3, 15_010, 8, caught_up(false, 0)),
+    ]);
+    let end = [
+        "12000 replica 3 was started again",
+        "12010 replica 3 learned of term 8, and became a follower",
+        "12030 replica 3 installed a snapshot up to entry 490 from replica 2",
+        "12040 replica 3 caught up in 30 ms by snapshot and entries 491 to 500",
+    ];
+    assert_eq!(steps[5..], end);
+}
+
+#[test]
+fn only_the_first_frontend_is_shown_and_never_before_the_first_commit() {
+    use crate::status::events::CheckResult::{Down, Leader};
+    let checks = [(3, Down, 0), (2, Leader, 8)].map(|(replica, result, term)| HealthCheck { replica, result, term });
+    let found = |unix_ms| (2, unix_ms, 8, FoundByFrontend { checks: checks.into() });
+    assert_eq!(
+        story(vec![found(9_008), found(9_020)])[5..],
+        ["9009 frontend: 3 is down, 2 confirms that it leads term 8"]
+    );
+}
+
+#[test]
+fn a_late_election_names_the_lost_quorum_and_the_return_that_restored_it() {
+    for (event, sentence) in [(Started { starts: 2 }, "started again"), (Resumed, "resumed"), (Healed, "reconnected")] {
+        let steps = story(vec![
+            (1, 1_000, 7, QuorumLost),
+            (2, 2_000, 7, QuorumLost),
+            (1, 8_900, 7, event),
+            (1, 9_040, 8, caught_up(false, 3)),
+            (2, 9_050, 8, QuorumBack),
+        ]);
+        let start = [
+            "2000 replica 2 could not reach a majority: the quorum was lost",
+            &format!("8900 replica 1 was {sentence}"),
+            "9002 replica 2 reached a majority again: the quorum was restored",
+        ];
+        assert_eq!(steps[..3], start);
+        assert_eq!(steps[3..8], story(vec![]));
+        assert_eq!(steps[8..], ["9040 replica 1 caught up in 30 ms by replaying entries 498 to 500"]);
+    }
+}
+
+#[test]
+fn a_partition_that_ended_under_the_old_leader_is_left_out() {
+    let earlier = vec![(1, 1_000, 7, QuorumLost), (1, 2_000, 7, Healed), (1, 2_010, 7, caught_up(false, 3))];
+    assert_eq!(story(earlier), story(vec![]));
+}
+
+#[test]
+fn a_catch_up_begins_with_the_last_return_and_names_the_quorum_that_it_restored() {
+    let recorded = [
+        (2, 1_000, QuorumLost),
+        (1, 2_000, Resumed),
+        (1, 3_000, Started { starts: 2 }),
+        (1, 3_010, LeaderChanged { leader: Some(2) }),
+        (1, 3_040, caught_up(false, 1)),
+        (2, 3_050, QuorumBack),
+        (1, 4_000, Resumed),
+    ];
+    let events = recorded.map(|(id, unix_ms, details)| (id, RaftEvent::new(unix_ms, 8, details)));
+    let [found] = &CatchUp::all(&events.iter().map(|(id, event)| (*id, event)).collect())[..] else { panic!() };
+    let steps: Vec<_> = found.steps.iter().map(|step| (step.replica, step.at)).collect();
+    assert_eq!(steps, [(2, 1_000.0), (1, 3_000.0), (1, 3_040.0), (2, 3_050.0)]);
+    assert!(!found.follows_failover());
+}

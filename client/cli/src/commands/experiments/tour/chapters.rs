@@ -12,7 +12,7 @@ use bazaar_shop::{IdempotencyKey, Quantity, Side};
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::{Finished, Tour, buy_arguments};
+use super::{Finished, Tour, buy_arguments, key_after};
 use crate::{
     api::{
         admin::{Replica, wait_healthy},
@@ -152,8 +152,8 @@ impl Tour<'_> {
         );
         self.acknowledged.append(&mut load.orders);
         let told = format!(
-            "The frontend sent the open trades to the new leader, with the same keys. {succeeded} trades succeeded, \
-             and {others}."
+            "The frontend health-checks the replicas from the highest id down. It sent the open trades to the one that \
+             confirmed its leadership, with the same keys. {succeeded} trades succeeded, and {others}."
         );
         self.console.text(&told).await?;
         self.explain_election(id, term).await?;
@@ -185,10 +185,11 @@ impl Tour<'_> {
     pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
         let introduction = format!(
             "Replica {killed} has missed some entries. When it restarts, the next heartbeat tells it of the higher term, \
-             and it becomes a follower. The new leader then sends it the entries that it lacks."
+             and it becomes a follower. The new leader then sends it the entries that it lacks. This is log replay."
         );
         self.console.chapter("4 of 7: Restart the killed replica", &introduction).await?;
-        self.restart(killed).await?;
+        self.restore(killed, Verb::Restart).await?;
+        self.catch_up_by_snapshot().await?;
         wait_healthy(&self.replicas).await?;
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
@@ -197,11 +198,34 @@ impl Tour<'_> {
         self.promise("a restarted replica catches up", is_equal, details);
         self.console
             .text(&if is_equal {
-                format!("Replica {killed} has caught up. All replicas have the same {number} orders.")
+                format!("All replicas now have the same {number} orders.")
             } else {
                 "The replicas do not have the same orders.".to_owned()
             })
             .await
+    }
+
+    /// The second half of chapter 4: makes a follower miss an entry that the others then purge. The tour compacts only
+    /// the logs of a local cluster, because elsewhere a snapshot may be large.
+    async fn catch_up_by_snapshot(&mut self) -> Result<()> {
+        let why = "A log cannot grow forever. So each replica saves its state as a snapshot from time to time, and \
+                   purges old entries. This is log compaction. A replica that has missed a purged entry gets the \
+                   leader's snapshot instead.";
+        let Some(guard) = self.guard else { return self.console.text(why).await };
+        self.console.text(&format!("{why} To see that, we kill a follower, trade, and compact the logs.")).await?;
+        self.console.pause().await?;
+        let leader = wait_healthy(&self.replicas).await?;
+        let ids = self.replicas.iter().map(|replica| replica.id);
+        let follower = ids.filter(|id| *id != leader).max().expect("there are several replicas");
+        self.show_fault(Verb::Kill, follower, &guard.inject(follower, Verb::Kill).await?).await?;
+        let key = key_after(self.log_end().await?);
+        self.successful_bazaar(&buy_arguments(&self.stock, "1", &key)).await?;
+        self.acknowledged.push(self.order_of(&key).await?.into());
+        self.console.command(&advice::command("cluster compact").to_string()).await?;
+        self.console.output(&guard.cluster().connected()?.compact().await?).await?;
+        let is_installed = self.restore(follower, Verb::Restart).await?;
+        self.promise("a snapshot replaces purged entries", is_installed, format!("restarted replica {follower}"));
+        Ok(())
     }
 
     /// Whether all replicas answer, and have the same digest of the orders up to order `number`.

@@ -59,7 +59,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_protocol::{ReplicaId, status::failover::UnixMs, text::shell_word};
+use bazaar_protocol::{
+    ReplicaId,
+    status::failover::{Action, UnixMs},
+    text::shell_word,
+};
 use bazaar_shop::{IdempotencyKey, StockName};
 use clap::Args;
 use console::Console;
@@ -71,7 +75,7 @@ use super::stocks::{Policy, StockArgs};
 use crate::{
     api::{
         admin::{Replica, must_be_permitted, wait_healthy},
-        election,
+        catch_up, election,
     },
     context::Context,
     load::record::Record,
@@ -99,9 +103,9 @@ Examples:
 
 The tour adds a stock of its own, trades it, and removes it at the end. Its orders stay, like all orders.
 
-It also kills and isolates replicas. It restores them, also after Ctrl-C. If the cluster was not started with
-'bazaar cluster start', it tells you which replicas to kill and to start, and waits until you have done so; with --yes, it
-skips these chapters. With --output json, the text of the tour goes to standard error.";
+It also kills and isolates replicas, and compacts their logs. It restores the replicas, also after Ctrl-C. If the
+cluster was not started with 'bazaar cluster start', it tells you which replicas to kill and to start, and waits until
+you have done so; with --yes, it skips these chapters. With --output json, the text goes to standard error.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -302,7 +306,7 @@ impl Tour<'_> {
     async fn show_failover(&self, term: u64, since: Option<UnixMs>) -> Result<()> {
         let failover = election::failover_to(term, &self.replicas).await.context("no replica reports the election")?;
         let first_step = failover.steps.first().map_or(failover.elected, |step| step.at);
-        self.console.output(&election::text(&election::lines(&failover, since.unwrap_or(first_step)))).await
+        self.console.output(&election::text(&election::lines(&failover.steps, since.unwrap_or(first_step)))).await
     }
 
     /// Prints the command that causes a fault of replica `id`, and its `outcome`.
@@ -324,12 +328,27 @@ impl Tour<'_> {
         }
     }
 
-    /// Restarts a killed replica and prints the command for that. If the tour cannot start the replica, it asks the
-    /// user to.
-    async fn restart(&self, id: ReplicaId) -> Result<()> {
-        let Some(guard) = &self.guard else { return self.wait_for_user(id, Verb::Restart).await };
-        self.console.command(&command_line(Verb::Restart, Name::Replica(id))).await?;
-        self.console.output(&guard.restore(id).await?).await
+    /// Brings a replica back with `verb`, and prints that command and the catch-up. If the tour cannot start the replica,
+    /// it asks the user to. Returns whether the replica has installed a snapshot.
+    async fn restore(&self, id: ReplicaId, verb: Verb) -> Result<bool> {
+        if self.guard.is_some() {
+            self.console.command(&command_line(verb, Name::Replica(id))).await?;
+        }
+        let mut since = election::now();
+        let mut message = String::new();
+        match self.guard {
+            Some(guard) => message = guard.restore(id).await?,
+            None => {
+                self.wait_for_user(id, verb).await?;
+                // The user takes any time, and the replica may have another clock.
+                let events = self.replica(id)?.raft().await.map(|view| view.events).unwrap_or_default();
+                since = events.iter().rfind(|event| event.is_return()).map_or(since, |event| event.unix_ms as UnixMs);
+            }
+        }
+        let steps = catch_up::wait(id, &self.replicas, self.replicas.len(), since).await.map_err(anyhow::Error::msg)?;
+        self.console.output(&message).await?;
+        self.console.output(&election::text(&election::lines(&steps, since))).await?;
+        Ok(steps.iter().any(|step| matches!(step.action, Action::Installed { .. })))
     }
 
     /// Asks the user to kill or to restart a replica. Waits until a health check shows that the user has done so, and

@@ -1,21 +1,11 @@
 //! Chapter 5 of the tour, which shows what becomes of a log entry that an isolated leader cannot commit.
 
 use anyhow::{Context as _, Result, ensure};
-use bazaar_protocol::{
-    ReplicaId,
-    api::Health,
-    status::{
-        failover::{Action, Step},
-        raft_view::EntryView,
-    },
-};
+use bazaar_protocol::{ReplicaId, api::Health, status::raft_view::EntryView};
 use bazaar_shop::IdempotencyKey;
 
 use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
-use crate::{
-    api::{admin::wait_healthy, election},
-    local_cluster::{Name, Verb, command_line, fault_guard::FaultGuard},
-};
+use crate::{api::admin::wait_healthy, local_cluster::Verb};
 
 const TITLE: &str = "5 of 7: Cut the network";
 const QUANTITY: &str = "5";
@@ -50,11 +40,11 @@ impl Tour<'_> {
             let order = self.order_of(&key).await?;
             self.acknowledged.push(order.into());
             if let Some(entry) = find_entry(self.replica(id)?, &key, log_end).await? {
-                return self.follow_the_entry(guard, &old, &entry, &key).await;
+                return self.follow_the_entry(&old, &entry, &key).await;
             }
             let missed = format!("Replica {id} had already noticed the silence, and refused the trade. We try again.");
             self.console.text(&missed).await?;
-            self.heal(guard, id).await?;
+            self.restore(id, Verb::Heal).await?;
         }
         self.console.text("This machine is too busy to send a trade in time. The tour goes on.").await
     }
@@ -62,13 +52,7 @@ impl Tour<'_> {
     /// Shows how the new leader overwrites `stranded`, the log entry that the isolated leader could not commit, when
     /// the two are connected again. `old` is the health report of the isolated leader from before the cut, and `key` is
     /// the key of the trade in that entry.
-    async fn follow_the_entry(
-        &mut self,
-        guard: &FaultGuard,
-        old: &Health,
-        stranded: &EntryView,
-        key: &IdempotencyKey,
-    ) -> Result<()> {
+    async fn follow_the_entry(&mut self, old: &Health, stranded: &EntryView, key: &IdempotencyKey) -> Result<()> {
         let Health { id, term, .. } = *old;
         let index = stranded.index;
         let new = self.leader().await?;
@@ -89,13 +73,7 @@ impl Tour<'_> {
         .await?;
 
         self.console.pause().await?;
-        self.heal(guard, id).await?;
-        if let Some(failover) = election::failover_to(new.term, &self.replicas).await {
-            let is_return = |step: &&Step| matches!(step.action, Action::SteppedDown { .. } | Action::Truncated { .. });
-            let steps: Vec<String> = failover.steps.iter().filter(is_return).map(ToString::to_string).collect();
-            self.console.text("The events at /admin/raft show what followed:").await?;
-            self.console.output(&steps.join("\n")).await?;
-        }
+        self.restore(id, Verb::Heal).await?;
         self.show_log(id, index, 2).await?;
         let now = self.replica(id)?.log(index - 1, 1).await?.pop().context("the log has lost its end")?;
         self.promise(
@@ -110,14 +88,5 @@ impl Tour<'_> {
              both had been committed, the second would have found its key used, and bought nothing."
         ))
         .await
-    }
-
-    /// Reconnects an isolated replica, and waits until it has applied the entries that the leader's log has now.
-    async fn heal(&self, guard: &FaultGuard, id: ReplicaId) -> Result<()> {
-        self.console.command(&command_line(Verb::Heal, Name::Replica(id))).await?;
-        self.console.output(&guard.restore(id).await?).await?;
-        let log_end = self.log_end().await?;
-        wait_healthy(&self.replicas).await?;
-        self.replica(id)?.wait_applied(log_end).await
     }
 }

@@ -59,11 +59,14 @@ impl Tour<'_> {
             }
             None => "The leader had already missed the answers to its heartbeats, and kept the trade out of its log.",
         };
-        self.console.text(&format!("{told} We bring a majority back, and retry with the same key.")).await?;
+        self.console.text(told).await?;
+        let pre_vote = "A lone follower would not become a candidate either. It first asks whether it could win (a \
+                        pre-vote), and raises its term only if a majority says yes.";
+        self.console.text(&format!("{pre_vote} We bring a majority back, and retry with the same key.")).await?;
         self.console.pause().await?;
 
         let (first, rest) = victims.split_first().expect("at least one replica was killed");
-        self.restart(*first).await?;
+        self.restore(*first, Verb::Restart).await?;
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let exit_code = self.bazaar(&trade).await?;
@@ -86,7 +89,7 @@ impl Tour<'_> {
         );
         self.acknowledged.push(order.into());
         for id in rest {
-            self.restart(*id).await?;
+            self.restore(*id, Verb::Restart).await?;
         }
         wait_healthy(&self.replicas).await?;
         self.console.text(&format!("The trade made order {number}, and every retry returns that order.")).await

@@ -15,20 +15,25 @@ mod start;
 use std::{collections::BTreeSet, os::unix::process::CommandExt};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_protocol::ReplicaId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::start::StartArgs;
 use crate::{
-    api::election::{self, Aftermath},
+    api::{
+        admin::Replica,
+        catch_up,
+        election::{self, Aftermath},
+    },
     commands::operations::{status, status::StatusReport},
     context::Context,
     local_cluster::{
-        LocalArgs, LocalCluster, Name, TARGETS, Target, Verb, command_line, credentials::Credentials, processes,
-        running_data,
+        LocalArgs, LocalCluster, Name, Outcome, TARGETS, Target, Verb, command_line, credentials::Credentials,
+        processes, running_data,
     },
     output::{
-        Report, advice,
+        Format, Report, advice,
         exit::{CliError, Exit},
         terminal::{confirm, is_interactive, print_hint, print_note},
     },
@@ -75,7 +80,7 @@ enum ClusterCommand {
         #[arg(help = format!("The process: {TARGETS}"))]
         name: Target,
     },
-    /// Resume a paused process (SIGCONT).
+    /// Resume a paused process (SIGCONT). For a replica, show how it catches up.
     #[command(
         after_help = "Examples:\n  bazaar cluster resume 3\n  bazaar cluster resume leader     after 'pause leader': the paused replica"
     )]
@@ -89,10 +94,14 @@ enum ClusterCommand {
         /// Number of the replica, or leader.
         name: Target,
     },
-    /// Reconnect all isolated replicas.
+    /// Reconnect all isolated replicas, and show how they catch up.
     #[command(after_help = "Examples:\n  bazaar cluster heal")]
     Heal,
-    /// Restart all processes, or one, and wait until they are ready.
+    /// Replace the log of each running replica with a snapshot. A replica that has missed entries then catches up by
+    /// snapshot. No order is deleted.
+    #[command(after_help = "Examples:\n  bazaar cluster compact")]
+    Compact,
+    /// Restart all processes, or one, and wait until they are ready. For one replica, show how it catches up.
     #[command(
         after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader     after 'kill leader': \
                             the killed replica"
@@ -161,7 +170,15 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
         ClusterCommand::Pause { name } => act(&cluster.open(context)?, Verb::Pause, name).await,
         ClusterCommand::Resume { name } => act(&cluster.open(context)?, Verb::Resume, name).await,
         ClusterCommand::Isolate { name } => act(&cluster.open(context)?, Verb::Isolate, name).await,
-        ClusterCommand::Heal => cluster.open(context)?.connected()?.heal().await.map(print),
+        ClusterCommand::Heal => {
+            let cluster = cluster.open(context)?.connected()?;
+            context.printer.print(&report_catch_ups(&cluster, &cluster.heal().await?).await);
+            Ok(())
+        }
+        ClusterCommand::Compact => {
+            let cluster = cluster.open(context)?.connected()?;
+            context.printer.wait_for("the snapshots", cluster.compact()).await.map(print)
+        }
         ClusterCommand::Restart { name: Some(name) } => act(&cluster.open(context)?, Verb::Restart, name).await,
         ClusterCommand::Stop { name: None } => stop(&cluster.select(context)?).await.map(print),
         ClusterCommand::Reset { yes } => reset(&cluster.select(context)?, yes).await.map(print),
@@ -172,39 +189,43 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
 #[derive(Debug, Default, Serialize)]
 struct Acted {
     done: String,
-    /// The steps of the election, if the command has taken the leader away.
+    /// The steps of the election or the catch-up that the command has caused.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    failover: Vec<election::Line>,
-    /// Why the cluster accepts no trades now.
+    steps: Vec<election::Line>,
+    /// Why the cluster accepts no trades now, or why a replica has not caught up.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
 
 impl Report for Acted {
     fn to_text(&self, _colour: bool) -> String {
-        let steps = Some(election::text(&self.failover)).filter(|steps| !steps.is_empty());
+        let steps = Some(election::text(&self.steps)).filter(|steps| !steps.is_empty());
         [Some(self.done.clone()), steps, self.problem.clone()].into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 }
 
 /// Kills, pauses or otherwise acts on one process, and prints the result. After the fault of a replica, it also prints
-/// what the others did about it, and how to undo it.
+/// what the others did about it, and how to undo it. After the return of one, it prints the catch-up.
 async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
     // A signal also works without a valid configuration. The command then cannot ask the other replicas.
     let is_fault = matches!(verb, Verb::Kill | Verb::Pause | Verb::Isolate);
     let observer = cluster.connected().ok().filter(|_| is_fault && matches!(name, Name::Replica(_)));
-    let outcome = printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
-    let mut report = Acted { done: outcome.message, ..Acted::default() };
+    // A restart waits until the replica is ready, which includes most of its catch-up.
+    let restarting = name.replica().filter(|_| verb == Verb::Restart);
+    let acting = with_progress(cluster, restarting, cluster.act(verb, name));
+    let outcome = printer.wait_for(&format!("{name} to {verb}"), acting).await?;
+    let mut report = report_catch_ups(cluster, &outcome).await;
     if let Some(observer) = observer {
         match printer.wait_for("an election", observer.aftermath(name, outcome.at)).await {
             Ok(Aftermath::SameLeader) | Err(_) => {}
-            Ok(Aftermath::Failover(failover)) => report.failover = election::lines(&failover, outcome.at),
+            Ok(Aftermath::Failover(failover)) => report.steps = election::lines(&failover.steps, outcome.at),
             Ok(Aftermath::NoMajority { left, voters }) => {
                 let needed = voters / 2 + 1;
                 report.problem = Some(format!(
-                    "no majority is left: {left} of {voters} replicas, but {needed} are needed to elect or commit"
+                    "no majority is left: {left} of {voters} replicas, but {needed} are needed to elect or commit\n\
+                     no candidate will appear: a replica first asks whether it could win (pre-vote)"
                 ));
             }
             Ok(Aftermath::NoLeader) => {
@@ -220,6 +241,42 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
         Verb::Resume | Verb::Stop | Verb::Restart | Verb::Heal => {}
     }
     Ok(())
+}
+
+/// Waits for the replicas that a command has brought back, and returns the command's report with their catch-ups. The
+/// command has succeeded even if they cannot catch up, or cannot be asked because the configuration is invalid.
+async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
+    let mut report = Acted { done: outcome.message.clone(), ..Acted::default() };
+    let mut steps = Vec::new();
+    for &id in &outcome.returned {
+        let running = cluster.connected().and_then(|cluster| cluster.responsive_replicas());
+        let (Ok(running), Ok(config)) = (running, cluster.context.cluster()) else { break };
+        let waiting = with_progress(cluster, Some(id), catch_up::wait(id, &running, config.replicas.len(), outcome.at));
+        match cluster.context.printer.wait_for(&format!("replica-{id} to catch up"), waiting).await {
+            Ok(mut new) => {
+                // Two replicas can return for the same election.
+                new.retain(|step| !steps.contains(step));
+                steps.append(&mut new);
+            }
+            Err(problem) => report.problem = Some(problem),
+        }
+    }
+    steps.sort_by_key(|step| step.at as u64);
+    Acted { steps: election::lines(&steps, outcome.at), ..report }
+}
+
+/// Runs `work`. Meanwhile it shows how far `replica` has caught up, unless the output is JSON.
+async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, work: impl Future<Output = T>) -> T {
+    let progress = async {
+        let id = replica.filter(|_| cluster.context.printer.format == Format::Table)?;
+        let context = cluster.connected().ok()?.context;
+        catch_up::show_progress(id, &Replica::all(&context.cluster().ok()?, context.frontend.caller())).await;
+        None
+    };
+    tokio::select! {
+        done = work => done,
+        Some(done) = progress => done,
+    }
 }
 
 /// Stops all processes of the cluster, and returns a message for the user. This works even if the configuration is

@@ -1,0 +1,88 @@
+//! Waits for a returned replica to catch up, and collects the steps that it has recorded.
+
+use std::time::Duration;
+
+use bazaar_protocol::{
+    ReplicaId,
+    api::Role,
+    status::failover::{CatchUp, Failover, History, Step, UnixMs},
+};
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::{
+    admin::Replica,
+    election::{self, POLL_INTERVAL},
+};
+use crate::output::{advice, terminal::print_note};
+
+/// How long after its return a command waits for a replica. The catch-up itself goes on.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+
+/// Waits until replica `id`, which returned at the time `since`, has caught up. Returns its steps, with those of the
+/// election if its return has caused one. `running` are the replicas that can respond, out of `voters` configured ones.
+///
+/// # Errors
+/// A sentence for the user, if the replica cannot catch up or takes longer than a minute.
+pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: UnixMs) -> Result<Vec<Step>, String> {
+    loop {
+        let views = join_all(running.iter().map(Replica::raft)).await;
+        if let Some(steps) = steps_since(&History::of(views.iter().flatten()), id, since) {
+            return Ok(steps);
+        }
+        let healths = join_all(running.iter().map(Replica::health)).await;
+        let own = healths.iter().flatten().find(|health| health.id == id);
+        let leader = election::leader_among(&healths);
+        let leader = views.iter().flatten().find(|view| leader.is_some_and(|leader| leader.id == view.id));
+        let is_removed = leader.is_some_and(|view| view.membership.members.iter().all(|member| member.id != id));
+        let obstacle = match own {
+            Some(health) if health.isolated => Some("it is isolated".to_owned()),
+            Some(health) if health.role == Role::Joining => Some("it has no usable data".to_owned()),
+            _ if is_removed => Some("it is not a member".to_owned()),
+            _ => election::lacks_majority(&healths, voters)
+                .map(|(left, voters)| format!("{left} of {voters} replicas are no majority")),
+        };
+        if let Some(obstacle) = obstacle {
+            return Err(format!("replica {id} cannot catch up yet: {obstacle}"));
+        }
+        if election::now() - since > TIMEOUT.as_millis() as UnixMs {
+            let status = advice::command("status");
+            return Err(format!("replica {id} has not caught up after {} s; see: {status}", TIMEOUT.as_secs()));
+        }
+        sleep(5 * POLL_INTERVAL).await;
+    }
+}
+
+/// The steps since the time `since`; `None` unless replica `id` has returned and caught up since then.
+fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Vec<Step>> {
+    // Event times are rounded down.
+    let is_new = |step: &Step| step.at >= since.floor();
+    let catch_up = CatchUp::all(history).into_iter().find(|it| it.replica == id && it.own_steps().all(is_new))?;
+    let caused = Failover::all(history).into_iter().find(|it| it.term == catch_up.term && it.elected >= since.floor());
+    Some(match caused {
+        Some(mut failover) => {
+            failover.add_catch_up(&catch_up);
+            failover.steps.into_iter().filter(is_new).collect()
+        }
+        None => catch_up.own_steps().cloned().collect(),
+    })
+}
+
+/// Prints every two seconds how far replica `id` has come. It never returns, so run it beside the wait.
+pub async fn show_progress(id: ReplicaId, replicas: &[Replica]) {
+    loop {
+        sleep(PROGRESS_EVERY).await;
+        let views = join_all(replicas.iter().map(Replica::raft)).await;
+        let own = views.iter().flatten().find(|view| view.id == id);
+        let leader = views.iter().flatten().filter(|view| view.role == Role::Leader).max_by_key(|view| view.term);
+        let Some((own, leader)) = own.zip(leader) else { continue };
+        let [applied, committed, purged] =
+            [own.log.applied, leader.log.committed, leader.log.purged].map(|entry| entry.map_or(0, |it| it.index));
+        if applied < committed {
+            let snapshot =
+                if own.log.last.unwrap_or(applied) < purged { ", and is waiting for a snapshot" } else { "" };
+            print_note(&format!("replica {id} is at entry {applied} of {committed}{snapshot}"));
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Records how this replica catches up after an absence: by log replay or by snapshot.
+//!
+//! Raft does the catching up, and has no moment at which it is finished. This task only observes. When the replica
+//! returns, it notes where the log ends, asks the leader for its commit index, and waits until that entry is applied.
+//! The commit index in a heartbeat would not do: after a pause or a cut, the first heartbeats to arrive are old ones.
+
+use std::time::{Duration, Instant};
+
+use bazaar_protocol::status::events::{CaughtUp, EventDetails};
+use bazaar_server::link::isolation;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{sleep, timeout};
+
+use super::Node;
+
+/// The pause after a failed request to the leader doubles from the first of these values up to the second.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How often a replica without a leader looks for one, even if Raft reports no change.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+impl Node {
+    /// Records an event which means that this replica may be missing entries, and starts to observe its catch-up.
+    pub(super) fn note_absence(&self, event: EventDetails) {
+        let bounds = self.log.bounds();
+        self.events.note(self.status().term, event);
+        self.absent_after.send_replace(bounds.last.or(bounds.purged).map_or(0, |entry| entry.index));
+    }
+}
+
+/// Records one [`CaughtUp`] event for the latest call of [`Node::note_absence`], again and again.
+pub(super) async fn record(node: &Node) {
+    let mut absences = node.absent_after.subscribe();
+    loop {
+        let log_end = *absences.borrow_and_update();
+        tokio::select! {
+            biased;
+            _ = absences.changed() => continue,
+            result = observe(node, log_end) => node.events.note(node.status().term, EventDetails::CaughtUp(result)),
+        }
+        // The node keeps the sender alive.
+        let _ = absences.changed().await;
+    }
+}
+
+/// Waits until this replica, whose log ended at `log_end`, has applied all that a working leader has committed.
+async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
+    let mut metrics = node.raft.metrics();
+    let mut began = Instant::now();
+    let mut pause = RETRY_PAUSE_MIN;
+    let leader = loop {
+        if node.catch_up().await.is_ok()
+            && let Some(leader) = node.status().leader
+        {
+            break leader;
+        }
+        if node.hears_leader() {
+            sleep(pause).await;
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
+        } else {
+            if let Ok(Err(_raft_has_stopped)) = timeout(LOOK_EVERY, metrics.changed()).await {
+                std::future::pending::<()>().await;
+            }
+            // Waiting for a leader is not part of the catch-up.
+            (began, pause) = (Instant::now(), RETRY_PAUSE_MIN);
+        }
+    };
+    let took_ms = began.elapsed().as_millis() as u64;
+    let index = node.state.applied_index();
+    let _no_installation = node.condition.installing.lock().await;
+    let events = node.events.all();
+    let absence = events.iter().rposition(|event| event.is_return() || event.details == EventDetails::QuorumLost);
+    let mut by_snapshot = false;
+    for event in &events[absence.unwrap_or(0)..] {
+        match event.details {
+            EventDetails::Truncated { first, .. } => log_end = log_end.min(first.saturating_sub(1)),
+            EventDetails::SnapshotInstalled { index, .. } => (log_end, by_snapshot) = (index, true),
+            _ => {}
+        }
+    }
+    // A leader has written its new entries itself.
+    let entries = if leader == node.id() { 0 } else { index.saturating_sub(log_end) };
+    CaughtUp { leader, by_snapshot, entries, index, took_ms }
+}
+
+/// Records when `bazaar cluster` isolates, heals or resumes this replica. The events are only for people: Raft must
+/// notice a fault by the silence. Returns at once in any other cluster.
+pub(super) async fn note_signals(node: &Node) {
+    let Some(mut is_isolated) = isolation::watch() else { return };
+    let Ok(mut resumed) = isolation::resumptions() else { return };
+    loop {
+        tokio::select! {
+            Some(()) = resumed.recv() => node.note_absence(EventDetails::Resumed),
+            Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
+                node.events.note(node.status().term, EventDetails::Isolated);
+            } else {
+                node.note_absence(EventDetails::Healed);
+            },
+            else => return,
+        }
+    }
+}
