@@ -1,8 +1,9 @@
 //! How orders are packed into the rows of the state database (ADR 0031).
 //!
 //! RocksDB's cost is mostly per row, so orders share rows where they can. Order numbers form *groups* of
-//! [`GROUP_ORDERS`]: 1 to 16, 17 to 32, and so on. If a single log entry makes all orders of a group, they share a row.
-//! Every other order has a row of its own. A row is a list of encoded orders, and its key is the number of the last one.
+//! [`GROUP_ORDERS`]: 1 to 16, 17 to 32, and so on. If a single log entry makes all orders of a group, and they are not
+//! too large, they share a row. Every other order has a row of its own. A row is a list of encoded orders, and its key is
+//! the number of the last one.
 //!
 //! For example, an entry that makes the orders 15 to 33 writes the rows 15, 16, 32 (with the orders 17 to 32) and 33.
 //!
@@ -17,9 +18,11 @@ use bazaar_shop::{apply::NewOrder, codec};
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
-/// The number of orders in a shared row. It is part of the data format. Such a row is still well below RocksDB's block
-/// size, so reading one order reads no more than it would from single rows.
+/// The number of orders in a shared row. It is part of the data format.
 pub const GROUP_ORDERS: u64 = 16;
+/// The maximum size of the orders in a shared row, which is also part of the data format. RocksDB reads a block of this
+/// size for any row. Without the limit, a client could use long keys to make every read of its orders more expensive.
+const SHARED_BYTES_MAX: usize = 4_096;
 
 /// A decoded row: the records of consecutive orders. They stay encoded, because the digest covers these bytes.
 pub type OrderRow = Vec<Bytes>;
@@ -28,11 +31,17 @@ pub type OrderRow = Vec<Bytes>;
 pub fn pack(orders: &[NewOrder]) -> impl Iterator<Item = ([u8; 8], Vec<u8>)> {
     orders
         .chunk_by(|order, next| order.log_index == next.log_index && !order.number.is_multiple_of(GROUP_ORDERS))
-        .flat_map(|run| run.chunks(if run.len() as u64 == GROUP_ORDERS { run.len() } else { 1 }))
+        .flat_map(|run| run.chunks(if can_share(run) { run.len() } else { 1 }))
         .map(|orders| {
             let records: Vec<_> = orders.iter().map(|order| Record(&order.record)).collect();
             (orders[orders.len() - 1].number.to_be_bytes(), codec::encode(&records))
         })
+}
+
+/// Whether these orders, which belong to one entry and one group, get a single row.
+fn can_share(orders: &[NewOrder]) -> bool {
+    orders.len() as u64 == GROUP_ORDERS
+        && orders.iter().map(|order| order.record.len()).sum::<usize>() <= SHARED_BYTES_MAX
 }
 
 /// Finds the record of the order `number`; `None` if there is no such order. `read_row` looks up a row by its key.

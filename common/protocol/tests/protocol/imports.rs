@@ -130,7 +130,8 @@ fn rules_are_read_from_both_formats_and_hints_can_be_pasted() {
 #[test]
 fn an_update_has_only_the_values_in_the_file() {
     let read = |file: &str| stocks_file::import_stocks(file.as_bytes(), &[], Purpose::Update);
-    assert!(format!("{:?}", read("name,max_per_account\nA,None").unwrap_err()).contains("max_per_account"));
+    let error = read("name,max_per_account\nA,None").unwrap_err().to_string();
+    assert!(error.contains("None"), "{error}");
     let row = read("name,max_quantity,max_per_account\nA,none,").unwrap().stocks[0];
     assert_eq!((row.values, row.to_list()), (Update { max_quantity: Some(None), ..Update::default() }, None));
     assert!(read("name,prise\nA,1").unwrap_err().to_string().contains("lacks a price, a quantity or a rule"));
