@@ -17,6 +17,10 @@ fn the_commands_of_the_readme_work() -> Result<()> {
         ensure!(commands.contains(command), "the README does not show '{command}'");
     }
     let output = Checkout::new()?.run(&commands)?;
+    let before_tour = output.split("This tour").next().unwrap_or_default();
+    for shown in ["confirms that it leads term", "by replaying entr", "replica 3 installed a snapshot"] {
+        ensure!(before_tour.contains(shown), "{shown} is missing in:\n{output}");
+    }
     for shown in [
         "the cluster is ready, replica 3 leads",
         "an entry without a majority is overwritten",

@@ -60,8 +60,6 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     let text = fs::read_to_string(project().join("docs/guides/lab.md"))?;
     let mut written: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
     for (old, new) in [
-        // The configuration of a checkout already ends with the table that the lab appends.
-        (r"[raft]\n", ""),
         // On a busy machine, the lab's workload can end before the crash.
         ("--duration-s 5 ", "--duration-s 600 "),
         ("sleep 1; crash 3;", "trade_more; crash 3; trade_more; kill $!;"),

@@ -88,23 +88,6 @@ impl Replica {
         self.data(&self.service, "/health", LOOK_TIMEOUT).await
     }
 
-    /// Waits until the replica has applied the log up to `index`. Fails after a minute, or if the replica does not
-    /// answer.
-    pub async fn wait_applied(&self, index: u64) -> Result<()> {
-        let deadline = Instant::now() + HEALTHY_TIMEOUT;
-        // `applied` is `None` before the first entry is applied, and `None` compares as less than any index.
-        while self.health().await?.applied < Some(index) {
-            if Instant::now() >= deadline {
-                bail!(CliError::new(
-                    Exit::Unavailable,
-                    format!("replica {} does not catch up; see {}", self.id, advice::quoted("status"))
-                ));
-            }
-            tokio::time::sleep(HEALTHY_POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
     /// `GET /readyz`; an error says why the replica is not ready.
     pub async fn ready(&self) -> Result<(), Failure> {
         ready(&self.caller, &self.caller.url(&self.service, "")).await

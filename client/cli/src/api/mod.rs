@@ -6,7 +6,7 @@
 //! - [`access`] finds the certificates and the token. [`operator`] reads the token of the operator's bundle.
 //! - [`frontend`] sets the library up with them. Begin reading there.
 //! - [`admin`] has the clients for the replicas and the catalog, which operators use.
-//! - [`election`] asks the replicas what followed a fault.
+//! - [`election`] asks the replicas what followed a fault, and [`catch_up`] what followed a return.
 //! - `explain` turns a failure into a message that says what to do next.
 //!
 //! Three rules hold. A token leaves the machine only with TLS, unless the user allows otherwise. A client sends each
