@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use bazaar_protocol::status::events::{CaughtUp, EventDetails};
+use bazaar_protocol::status::events::{CaughtUp, EventDetails, RaftEvent};
 use bazaar_server::link::isolation;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
@@ -24,8 +24,17 @@ impl Node {
     pub(super) fn note_absence(&self, event: EventDetails) {
         let bounds = self.log.bounds();
         self.events.note(self.status().term, event);
-        self.absent_after.send_replace(bounds.last.or(bounds.purged).map_or(0, |entry| entry.index));
+        if since_absence(&self.events.all()).len() == 1 {
+            self.absent_after.send_replace(bounds.last.or(bounds.purged).map_or(0, |entry| entry.index));
+        }
     }
+}
+
+/// The events of the unfinished catch-up, if any. It starts over at each return, but not if the quorum is lost again.
+fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
+    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp(_))).next().unwrap_or_default();
+    let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
+    &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
 }
 
 /// Records one [`CaughtUp`] event for the latest call of [`Node::note_absence`], again and again.
@@ -68,10 +77,8 @@ async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
     let took_ms = began.elapsed().as_millis() as u64;
     let index = node.state.applied_index();
     let _no_installation = node.condition.installing.lock().await;
-    let events = node.events.all();
-    let absence = events.iter().rposition(|event| event.is_return() || event.details == EventDetails::QuorumLost);
     let mut by_snapshot = false;
-    for event in &events[absence.unwrap_or(0)..] {
+    for event in since_absence(&node.events.all()) {
         match event.details {
             EventDetails::Truncated { first, .. } => log_end = log_end.min(first.saturating_sub(1)),
             EventDetails::SnapshotInstalled { index, .. } => (log_end, by_snapshot) = (index, true),

@@ -14,7 +14,7 @@ use super::{
     admin::Replica,
     election::{self, POLL_INTERVAL},
 };
-use crate::output::{advice, terminal::print_note};
+use crate::output::{advice, exit::Failure, terminal::print_note};
 
 /// How long after its return a command waits for a replica. The catch-up itself goes on.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,10 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
         if let Some(steps) = steps_since(&History::of(views.iter().flatten()), id, since) {
             return Ok(steps);
         }
-        let healths = join_all(running.iter().map(Replica::health)).await;
+        let mut healths = join_all(running.iter().map(Replica::health)).await;
+        let is_gone = |health: &Result<_, _>| matches!(health, Err(Failure::Refused(_)));
+        let runs = running.iter().zip(&healths).any(|(replica, health)| replica.id == id && !is_gone(health));
+        healths.retain(|health| !is_gone(health));
         let own = healths.iter().flatten().find(|health| health.id == id);
         let leader = election::leader_among(&healths);
         let leader = views.iter().flatten().find(|view| leader.is_some_and(|leader| leader.id == view.id));
@@ -39,9 +42,10 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
         let obstacle = match own {
             Some(health) if health.isolated => Some("it is isolated".to_owned()),
             Some(health) if health.role == Role::Joining => Some("it has no usable data".to_owned()),
+            _ if !runs => Some("it is not running".to_owned()),
             _ if is_removed => Some("it is not a member".to_owned()),
             _ => election::lacks_majority(&healths, voters)
-                .map(|(left, voters)| format!("{left} of {voters} replicas are no majority")),
+                .map(|(left, voters)| format!("{left} of {voters} replicas cannot form a majority")),
         };
         if let Some(obstacle) = obstacle {
             return Err(format!("replica {id} cannot catch up yet: {obstacle}"));
@@ -58,7 +62,7 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
 fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Vec<Step>> {
     // Event times are rounded down.
     let is_new = |step: &Step| step.at >= since.floor();
-    let catch_up = CatchUp::all(history).into_iter().find(|it| it.replica == id && it.own_steps().all(is_new))?;
+    let catch_up = CatchUp::all(history).into_iter().rfind(|it| it.replica == id && it.own_steps().all(is_new))?;
     let caused = Failover::all(history).into_iter().find(|it| it.term == catch_up.term && it.elected >= since.floor());
     Some(match caused {
         Some(mut failover) => {

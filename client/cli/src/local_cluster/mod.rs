@@ -351,7 +351,11 @@ impl LocalCluster {
                 Err(failure) => Err(CliError::caused_by(&failure, format!("{name}: {failure}"))),
             }
         });
-        let lines = join_all(compactions).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let results = join_all(compactions).await;
+        if results.iter().any(Result::is_err) {
+            results.iter().flatten().for_each(|line| print_note(line));
+        }
+        let lines = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         if lines.is_empty() {
             let why = format!("all replicas are stopped or paused; see: {}", advice::command("cluster status"));
             bail!(CliError::new(Exit::Unavailable, why));

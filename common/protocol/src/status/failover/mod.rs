@@ -461,30 +461,26 @@ impl Failover {
             Action::Elected { term } | Action::Voted { term, .. } => term == self.term && step.at <= self.elected,
             _ => false,
         };
-        let losses = self.steps.iter().filter(has_elected).filter_map(|&Step { replica, .. }| {
+        let losses = self.steps.iter().filter(has_elected).map(|&Step { replica, .. }| {
             // A loss that was followed by a catch-up has ended under an earlier leader.
             let earlier = history.of_replica(replica).rev().skip_while(|event| event.unix_ms as UnixMs > stood);
             let open: Vec<_> =
                 earlier.take_while(|event| !matches!(event.details, EventDetails::CaughtUp(_))).collect();
-            let lost = open.iter().find(|event| event.details == EventDetails::QuorumLost)?;
-            // Prefer a replica that was there all the time. An isolated one loses its majority before the cluster does.
-            let was_absent = open.iter().any(|event| event.is_return());
-            Some((was_absent, lost.unix_ms, replica))
+            let lost = open.iter().find(|event| event.details == EventDetails::QuorumLost).map(|event| event.unix_ms);
+            (open.iter().any(|event| event.is_return()), lost, replica)
         });
-        let Some((_, lost_ms, replica)) = losses.min() else { return };
+        // Believe a replica that was there all the time. An isolated one loses its majority even if the cluster does not.
+        let first = losses.min_by_key(|(was_absent, lost, _)| (*was_absent, lost.unwrap_or(u64::MAX)));
+        let Some((_, Some(lost_ms), replica)) = first else { return };
         self.add(Step { at: lost_ms as UnixMs, replica, action: Action::QuorumLost });
+        // The election proves that the quorum was back, and can be faster than the replica's own record of that.
+        let proven = self.caused().filter(|at| *at > lost_ms as UnixMs).unwrap_or(stood);
         let mut later = history.of_replica(replica).filter(|event| event.unix_ms >= lost_ms);
-        if let Some(back) = later.find(|event| event.details == EventDetails::QuorumBack) {
-            // Replicas look for their quorum only ten times a second, so the election that it allows can be faster.
-            let noticed = self.caused().filter(|at| *at > lost_ms as UnixMs);
-            let at = noticed.unwrap_or(stood).min(back.unix_ms as UnixMs);
-            let is_earlier = |step: &Step| {
-                step.at <= at
-                    && !(step.at == at && matches!(step.action, Action::Noticed { .. } | Action::Stood { .. }))
-            };
-            let place = self.steps.iter().take_while(|step| is_earlier(step)).count();
-            self.steps.insert(place, Step { at, replica, action: Action::QuorumBack });
-        }
+        let back = later.find(|event| event.details == EventDetails::QuorumBack);
+        let at = back.map_or(proven, |back| proven.min(back.unix_ms as UnixMs));
+        let is_effect = |step: &Step| matches!(step.action, Action::Noticed { .. } | Action::Stood { .. });
+        let place = self.steps.iter().take_while(|step| step.at < at || (step.at == at && !is_effect(step))).count();
+        self.steps.insert(place, Step { at, replica, action: Action::QuorumBack });
     }
 
     /// Adds the entries that replicas have removed from their logs, so that the new leader could overwrite them.

@@ -220,6 +220,7 @@ fn a_late_election_names_the_lost_quorum_and_the_return_that_restored_it() {
 #[test]
 fn a_partition_that_ended_under_the_old_leader_is_left_out() {
     let earlier = vec![(1, 1_000, 7, QuorumLost), (1, 2_000, 7, Healed), (1, 2_010, 7, caught_up(false, 3))];
+    assert_eq!(story(earlier[..2].to_vec()), story(vec![]));
     assert_eq!(story(earlier), story(vec![]));
 }
 

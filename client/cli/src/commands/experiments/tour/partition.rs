@@ -1,7 +1,7 @@
 //! Chapter 5 of the tour, which shows what becomes of a log entry that an isolated leader cannot commit.
 
 use anyhow::{Context as _, Result, ensure};
-use bazaar_protocol::{ReplicaId, api::Health, status::raft_view::EntryView};
+use bazaar_protocol::{api::Health, status::raft_view::EntryView};
 use bazaar_shop::IdempotencyKey;
 
 use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};

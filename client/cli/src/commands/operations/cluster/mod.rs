@@ -33,9 +33,9 @@ use crate::{
         processes, running_data,
     },
     output::{
-        Format, Report, advice,
+        Report, advice,
         exit::{CliError, Exit},
-        terminal::{confirm, is_interactive, print_hint, print_note},
+        terminal::{Format, confirm, is_interactive, print_hint, print_note},
     },
 };
 
@@ -186,7 +186,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
 }
 
 /// The report of a command that has acted on one process.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 struct Acted {
     done: String,
     /// The steps of the election or the catch-up that the command has caused.
@@ -246,7 +246,7 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
 /// Waits for the replicas that a command has brought back, and returns the command's report with their catch-ups. The
 /// command has succeeded even if they cannot catch up, or cannot be asked because the configuration is invalid.
 async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
-    let mut report = Acted { done: outcome.message.clone(), ..Acted::default() };
+    let mut problems = Vec::new();
     let mut steps = Vec::new();
     for &id in &outcome.returned {
         let running = cluster.connected().and_then(|cluster| cluster.responsive_replicas());
@@ -258,11 +258,12 @@ async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
                 new.retain(|step| !steps.contains(step));
                 steps.append(&mut new);
             }
-            Err(problem) => report.problem = Some(problem),
+            Err(problem) => problems.push(problem),
         }
     }
     steps.sort_by_key(|step| step.at as u64);
-    Acted { steps: election::lines(&steps, outcome.at), ..report }
+    let problem = (!problems.is_empty()).then(|| problems.join("\n"));
+    Acted { done: outcome.message.clone(), steps: election::lines(&steps, outcome.at), problem }
 }
 
 /// Runs `work`. Meanwhile it shows how far `replica` has caught up, unless the output is JSON.

@@ -90,6 +90,9 @@ pub struct LogArgs {
 struct LogReport {
     replica: ReplicaId,
     entries: Vec<JudgedEntry>,
+    /// The last purged entry, if some of the requested ones are purged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purged: Option<u64>,
 }
 
 /// A log entry, together with what has become of it.
@@ -105,6 +108,9 @@ impl Report for LogReport {
     fn to_text(&self, colour: bool) -> String {
         let rows = self.entries.iter().map(|JudgedEntry { entry, state }| text::row(entry, *state));
         let mut text = format!("replica {}\n{}", self.replica, text::entries_table(rows, colour));
+        if let Some(index) = self.purged {
+            text += &format!("\na snapshot has replaced the entries up to {index}");
+        }
         let first = |is_wanted: fn(&JudgedEntry) -> bool| self.entries.iter().find(|judged| is_wanted(judged));
         if let Some(JudgedEntry { entry, .. }) = first(|it| it.state == EntryState::Committed && !it.entry.committed) {
             text += &format!("\nreplica {} does not know yet that entry {} is committed", self.replica, entry.index);
@@ -189,7 +195,8 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (replica, health) = choose(&candidates).await?;
     let last = health.last_log_index.unwrap_or(0);
-    let mut after = args.after.unwrap_or(last.saturating_sub(args.limit));
+    let start = args.after.unwrap_or(last.saturating_sub(args.limit));
+    let mut after = start;
     let mut entries = Vec::new();
     // A replica ends a page early if its entries are large, so only an empty page marks the end of the log.
     while (entries.len() as u64) < args.limit {
@@ -199,8 +206,9 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
         after = newest.index;
         entries.extend(page);
     }
+    let purged = Some(entries.first().map_or(last, |first| first.index - 1)).filter(|purged| *purged > start);
     let entries = judge(context, entries).await?;
-    context.printer.print(&LogReport { replica: replica.id, entries });
+    context.printer.print(&LogReport { replica: replica.id, entries, purged });
     Ok(())
 }
 
