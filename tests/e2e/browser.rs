@@ -73,7 +73,9 @@ impl Browser {
 
     /// Waits until an element shows a text. All white space counts as one space.
     pub(crate) async fn wait_for_text(&self, css: &str, text: &str) -> Result<()> {
-        let shown = format!(r"document.querySelector({css:?}).innerText.replace(/\s+/g, ' ').includes({text:?})");
+        // An SVG element has no `innerText`.
+        let content = format!("((it) => it.innerText ?? it.ariaLabel)(document.querySelector({css:?}))");
+        let shown = format!(r"{content}.replace(/\s+/g, ' ').includes({text:?})");
         self.wait_for(&format!("{css} shows '{text}'"), &shown).await
     }
 
@@ -117,26 +119,14 @@ impl Browser {
         let height =
             self.eval("document.documentElement.scrollHeight").await?.as_u64().context("the page has no height")?;
         let height = height.min(SCREENSHOT_HEIGHT_MAX);
-        // Otherwise a message at the bottom of the window would cover the middle of the picture.
         self.resize(width, height).await?;
-        self.capture(json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 }), file).await?;
+        self.screenshot_of_window(file).await?;
         self.resize(width, WINDOW_HEIGHT).await
     }
 
-    /// Saves a PNG of the rectangle from the top left of the element `first` to the bottom right of `last`.
-    pub(crate) async fn screenshot_of(&self, first: &str, last: &str, file: &Path) -> Result<()> {
-        let corners =
-            format!("[{first:?}, {last:?}].map((css) => document.querySelector(css).getBoundingClientRect())");
-        let clip =
-            "{ x: a.left - 4, y: a.top - 4, width: b.right - a.left + 8, height: b.bottom - a.top + 8, scale: 1 }";
-        self.capture(self.eval(&format!("(([a, b]) => ({clip}))({corners})")).await?, file).await
-    }
-
-    async fn capture(&self, clip: Value, file: &Path) -> Result<()> {
-        let wanted = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
-        let picture = self.devtools("Page.captureScreenshot", wanted).await?;
-        let picture = picture["data"].as_str().context("the browser returned no picture")?;
-        fs::write(file, decode_base64(picture)?).with_context(|| format!("cannot write {}", file.display()))
+    /// Saves a PNG of what the window shows.
+    pub(crate) async fn screenshot_of_window(&self, file: &Path) -> Result<()> {
+        fs::write(file, self.page.screenshot().await?).with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// Errors in the browser's console, such as exceptions and violations of the content security policy, but not failed
@@ -198,33 +188,4 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     // The browser does not know the authority of a test cluster.
     wanted.insert("acceptInsecureCerts".into(), true.into());
     wanted
-}
-
-fn decode_base64(text: &str) -> Result<Vec<u8>> {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let mut held = 0_u32;
-    let mut bits = 0;
-    for digit in text.trim_end_matches('=').bytes() {
-        let value = DIGITS.iter().position(|known| *known == digit).context("invalid base64")?;
-        held = (held << 6) | u32::try_from(value)?;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push(u8::try_from(held >> bits & 0xff)?);
-        }
-    }
-    Ok(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pictures_are_decoded_whatever_their_length() {
-        let texts = ["", "TQ==", "TWE=", "TWFu", "TWFueQ=="].map(|text| decode_base64(text).unwrap());
-        assert_eq!(texts, [&b""[..], b"M", b"Ma", b"Man", b"Many"]);
-        assert!(decode_base64("T*").is_err());
-    }
 }

@@ -1,8 +1,8 @@
 //! Collects the state of all processes for the dashboard.
 
 use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bazaar_protocol::{
@@ -11,7 +11,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends,
-        health::{Absence, FrontendReport, ReplicaReport, assess},
+        health::{Absence, FrontendReport, ReplicaReport, assess, healths},
         raft_view::RaftView,
     },
 };
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::{
     control::{Control, ProcessState},
-    history::{self, Orders},
+    history,
     model::{ObservedOutage, ReplicaState, View, newest_leader, votes},
     traffic::{Counters, Meter},
 };
@@ -110,28 +110,30 @@ impl Collector {
         let is_paused = |process: &str| control.is_some_and(|control| control.state(process) == ProcessState::Paused);
         let healths = join_all(self.addresses.iter().map(async |(id, address)| {
             if is_paused(&format!("replica-{id}")) {
-                return (*id, Err(Absence::Paused), Duration::ZERO);
+                return (*id, Err(Absence::Paused));
             }
             self.health(*id, address).await
         }));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, frontend, at_catalog) =
             join4(healths, self.catalog(), self.frontend(), at_catalog).await;
-        let voters = healths.iter().filter_map(|(_, health, _)| health.as_ref().ok()).filter(|health| votes(health));
+        let voters = healths.iter().filter_map(|(_, health)| health.as_ref().ok()).filter(|health| votes(health));
         // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
         // Under load, a log grows between two responses. The leader is asked last, so that no follower seems to be ahead.
         let (leaders, followers): (Vec<_>, Vec<_>) =
-            healths.into_iter().partition(|(_, health, _)| health.as_ref().is_ok_and(|it| it.role == Role::Leader));
+            healths.into_iter().partition(|(_, health)| health.as_ref().is_ok_and(|it| it.role == Role::Leader));
         let mut replicas = Vec::new();
         for group in [followers, leaders] {
             replicas.extend(join_all(group.into_iter().map(|health| self.fetch_details(health, digest_number))).await);
         }
         replicas.sort_by_key(|replica| replica.id);
+        forget_lost_logs(&mut replicas);
         self.remember(&replicas);
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
-        let failovers = history::failovers(&replicas, &self.outages(), orders(&replicas, digest_number));
+        let failovers = history::failovers(&replicas, &self.outages());
+        let catch_ups = history::catch_ups(&replicas);
         let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
         // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =
@@ -150,6 +152,7 @@ impl Collector {
         // The error of a request can contain the catalog's address.
         let catalog = catalog_absence.as_ref().map(|absence| absence.state().to_owned()).or(catalog);
         let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &frontends);
+        apply_membership(&mut replicas);
         View {
             at_unix_ms,
             condition: assessed(&reports),
@@ -162,23 +165,19 @@ impl Collector {
             frontend_problem: frontend,
             digest_number,
             failovers,
+            catch_ups,
+            warnings: warnings(&reports, control.is_some()),
             events: events.into_iter().take(history::EVENTS_MAX).collect(),
         }
     }
 
-    /// Asks one replica for its health. Returns its id, its answer or the reason why there is none, and the response
-    /// time.
-    async fn health(
-        &self,
-        id: ReplicaId,
-        address: &ReplicaAddresses,
-    ) -> (ReplicaId, Result<Health, Absence>, Duration) {
-        let started = Instant::now();
+    /// Asks one replica for its health. Returns its id, and its answer or the reason why there is none.
+    async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, Absence>) {
         let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
             Ok(health) if health.id != id => Err(Absence::Down("this is the address of another replica".to_owned())),
             result => result.map_err(|error| absence(&error)),
         };
-        (id, health, started.elapsed())
+        (id, health)
     }
 
     /// Returns why the catalog is not ready, or `None` if it is.
@@ -200,17 +199,13 @@ impl Collector {
 
     /// Adds the Raft state of a replica to its health, and its digest of the orders up to `number`. An unreachable
     /// replica keeps its last known Raft state.
-    async fn fetch_details(
-        &self,
-        (id, health, round_trip): (ReplicaId, Result<Health, Absence>, Duration),
-        number: u64,
-    ) -> ReplicaState {
+    async fn fetch_details(&self, (id, health): (ReplicaId, Result<Health, Absence>), number: u64) -> ReplicaState {
         let mut replica = ReplicaState {
             id,
             health,
-            round_trip,
             raft: self.last_known.get(&id).cloned(),
             is_current: false,
+            is_member: true,
             digest: None,
         };
         if !replica.is_reachable() {
@@ -223,6 +218,12 @@ impl Collector {
         )
         .await;
         if let Ok(mut raft) = raft {
+            // A starting replica records term 0, because it has not read its term yet. It is still in its last one.
+            for next in 1..raft.events.len() {
+                if raft.events[next].term == 0 {
+                    raft.events[next].term = raft.events[next - 1].term;
+                }
+            }
             // Keep only the newest events.
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
@@ -248,6 +249,7 @@ impl Collector {
 
     /// Stores the state of the replicas, and the addresses of members that are missing in the configuration.
     fn remember(&mut self, replicas: &[ReplicaState]) {
+        self.last_known.clear();
         for replica in replicas {
             let members = replica.raft.as_ref().map_or(&[][..], |raft| &raft.membership.members);
             for member in members {
@@ -288,25 +290,44 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
         found: outage.found.map(&wall),
         has_waited: outage.waited_from.is_some(),
         gap: outage.gap().map(|(begin, end)| (wall(begin), wall(end))),
-        resent: outage.counts.resent,
-        replayed: outage.counts.replayed,
-        expired: outage.counts.expired,
-        newest_order: outage.counts.newest_order,
     }
 }
 
-/// Returns the number of orders on the leader, and whether all reachable voters have the same digest. `number` is the
-/// last order that these digests cover.
-fn orders(replicas: &[ReplicaState], number: u64) -> Orders {
-    let leader = newest_leader(replicas);
-    let digests: Vec<Option<&str>> =
-        replicas.iter().filter(|replica| replica.votes()).map(|replica| replica.digest.as_deref()).collect();
-    let is_agreed =
-        digests.first().is_some_and(|first| first.is_some() && digests.iter().all(|digest| digest == first));
-    Orders {
-        held: leader.and_then(|leader| Some(leader.health.as_ref().ok()?.orders)),
-        agreed: if is_agreed { Some(number) } else { None },
+/// Drops the last known Raft state of a replica that has lost its data since, or whose cluster was replaced by another.
+fn forget_lost_logs(replicas: &mut [ReplicaState]) {
+    let cluster = newest_leader(replicas).and_then(ReplicaState::current).map(|raft| raft.cluster_id.clone());
+    for replica in replicas.iter_mut().filter(|replica| !replica.is_current) {
+        let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::is_damaged);
+        replica.raft.take_if(|raft| is_lost || cluster.as_ref().is_some_and(|id| *id != raft.cluster_id));
     }
+}
+
+/// Marks the replicas that are not members, and drops those that have stopped too. A removed replica does not always
+/// learn of its removal, so the leader decides, or else the replica with the highest commit index.
+fn apply_membership(replicas: &mut Vec<ReplicaState>) {
+    let views = replicas.iter().filter_map(|replica| replica.raft.as_ref());
+    let newest = views.max_by_key(|raft| raft.log.committed.map(|entry| entry.index));
+    let Some(raft) = newest_leader(replicas).and_then(ReplicaState::current).or(newest) else { return };
+    let members: Vec<ReplicaId> = raft.membership.members.iter().map(|member| member.id).collect();
+    replicas.retain_mut(|replica| {
+        replica.is_member = members.is_empty() || members.contains(&replica.id);
+        replica.is_member || replica.is_reachable()
+    });
+}
+
+/// Returns one line for each distinct warning of `bazaar status`. A warning can name files, hosts and tokens, and the
+/// page may be public. So unless the cluster `is_local`, the line names only the processes.
+fn warnings(reports: &[ReplicaReport], is_local: bool) -> BTreeSet<String> {
+    let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (process, texts) in healths(reports).flat_map(|health| &health.warnings) {
+        // The name of a frontend includes its address.
+        let name = if process.starts_with("frontend") { "a frontend" } else { process };
+        for text in texts {
+            processes.entry(if is_local { text } else { "run 'bazaar status' to read it" }).or_default().insert(name);
+        }
+    }
+    let line = |(text, names)| format!("Warning from {}: {text}", Vec::<&str>::from_iter(names).join(", "));
+    processes.into_iter().map(line).collect()
 }
 
 /// Milliseconds since 1970.
@@ -320,31 +341,26 @@ mod tests {
     use crate::dashboard::fixtures::replica;
 
     #[test]
-    fn replicas_agree_if_all_voters_have_the_same_digest() {
-        let with = |id, digest: Option<&str>| ReplicaState { digest: digest.map(str::to_owned), ..replica(id) };
-        let agreed = |replicas: &[ReplicaState]| orders(replicas, 9).agreed;
-        assert_eq!(agreed(&[with(1, Some("a")), with(2, Some("a"))]), Some(9));
-        assert_eq!(agreed(&[with(1, Some("a")), with(2, Some("b"))]), None);
-        assert_eq!(agreed(&[with(1, Some("a")), with(2, None)]), None);
-        assert_eq!(agreed(&[]), None);
-        let mut joining = with(3, None);
-        joining.health.as_mut().unwrap().role = Role::Learner;
-        assert_eq!(agreed(&[with(1, Some("a")), with(2, Some("a")), joining]), Some(9));
+    fn every_warning_is_announced_but_only_a_local_cluster_shows_its_text() {
+        let mut report = replica(1).report(0.0);
+        let heard = ["catalog", "frontend 10.0.0.1:80"].map(|name| (name.into(), vec!["/srv is full".into()]));
+        report.health.as_mut().unwrap().warnings = heard.into();
+        let shown = |is_local| Vec::from_iter(warnings(&[report.clone(), report.clone()], is_local));
+        assert_eq!(shown(true), ["Warning from a frontend, catalog: /srv is full"]);
+        assert_eq!(shown(false), ["Warning from a frontend, catalog: run 'bazaar status' to read it"]);
     }
 
     #[test]
     fn of_two_leaders_the_one_with_the_higher_term_counts() {
-        let leading = |id, term, held| {
+        let leading = |id, term| {
             let mut replica = replica(id);
             let health = replica.health.as_mut().unwrap();
             health.role = Role::Leader;
             health.ready = true;
             health.term = term;
-            health.orders = held;
             replica
         };
-        let replicas = [leading(1, 7, 90), leading(2, 8, 100)];
+        let replicas = [leading(1, 7), leading(2, 8)];
         assert_eq!(newest_leader(&replicas).map(|leader| leader.id), Some(2));
-        assert_eq!(orders(&replicas, 9).held, Some(100));
     }
 }

@@ -67,7 +67,7 @@ impl Playground {
     fn command(&self, body: &ControlBody) -> Command {
         let mut command = Command::new(&self.program);
         command.args(["cluster", body.verb.as_str()]);
-        if body.verb != Verb::Heal {
+        if body.verb.takes_process() {
             command.arg(&body.name);
         }
         command.arg("--data").arg(&self.data).arg("--config").arg(&self.config);
@@ -85,7 +85,7 @@ pub(crate) struct Control {
     running: Arc<Mutex<()>>,
 }
 
-/// What a button does to a process. Each is a subcommand of `bazaar cluster`.
+/// What a button does. Each is a subcommand of `bazaar cluster`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verb {
@@ -95,9 +95,15 @@ pub(crate) enum Verb {
     Restart,
     Isolate,
     Heal,
+    Compact,
 }
 
 impl Verb {
+    /// Whether the command acts on one process. The others act on the whole cluster.
+    fn takes_process(self) -> bool {
+        !matches!(self, Self::Heal | Self::Compact)
+    }
+
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -106,6 +112,7 @@ impl Verb {
             Self::Restart => "restart",
             Self::Isolate => "isolate",
             Self::Heal => "heal",
+            Self::Compact => "compact",
         }
     }
 }
@@ -133,6 +140,7 @@ impl ProcessState {
 #[serde(deny_unknown_fields)]
 pub(crate) struct ControlBody {
     verb: Verb,
+    #[serde(default)]
     name: String,
 }
 
@@ -149,7 +157,7 @@ pub(super) async fn control(
     body: Result<Json<ControlBody, CONTROL_BODY_BYTES_MAX>, ApiFailure>,
 ) -> Response {
     let Some(control) = &ui.control else {
-        return forbidden("only a cluster that 'bazaar cluster' has started has buttons");
+        return forbidden("controls require a local cluster");
     };
     if let Err(reason) = authorize(&headers, &control.playground.token) {
         return forbidden(reason);
@@ -221,7 +229,7 @@ impl Control {
 
     /// Runs one command and responds with its output. Fails if another command is still running.
     async fn run(&self, body: ControlBody) -> Result<Response, ApiFailure> {
-        if !is_process(&body.name) {
+        if body.verb.takes_process() && !is_process(&body.name) {
             let text = format!("unknown process '{}'; expected a replica number or catalog", body.name);
             return Err(ApiFailure::invalid(text));
         }

@@ -1,12 +1,12 @@
 //! Example data for tests.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use bazaar_protocol::{
     LogPosition, ReplicaId,
     api::{DigestView, Health, Role},
     status::{
-        events::{EventDetails, RaftEvent},
+        events::{CheckResult, EventDetails, HealthCheck, RaftEvent},
         health::{Absence, ClusterHealth, ClusterState},
         raft_view::{DiskView, LogView, MembershipView, RaftView, VoteView},
     },
@@ -61,9 +61,9 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     ReplicaState {
         id,
         health: Ok(health),
-        round_trip: Duration::from_micros(420),
         raft: Some(raft),
         is_current: true,
+        is_member: true,
         digest: Some("d1g3st".into()),
     }
 }
@@ -87,6 +87,8 @@ pub(crate) fn view() -> View {
         route: Some(3),
         digest_number: 38,
         failovers: Vec::new(),
+        catch_ups: Vec::new(),
+        warnings: BTreeSet::new(),
         events: vec![(3, RaftEvent::new(8_000, 7, EventDetails::Elected))],
         traffic: Traffic::default(),
     }
@@ -96,12 +98,17 @@ pub(crate) fn view() -> View {
 pub(crate) fn after_a_crash() -> Vec<ReplicaState> {
     let follows = (100, 7, EventDetails::LeaderChanged { leader: Some(3) });
     let voter = vec![follows.clone(), (1_038, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false })];
+    let checks = vec![
+        HealthCheck { replica: 3, result: CheckResult::Down, term: 0 },
+        HealthCheck { replica: 2, result: CheckResult::Leader, term: 8 },
+    ];
     let winner = vec![
         follows,
         (1_035, 7, EventDetails::LeaderLost { leader: 3, exited: true }),
         (1_037, 8, EventDetails::StoodForElection),
         (1_040, 8, EventDetails::Elected),
         (1_048, 8, EventDetails::Ready),
+        (1_050, 8, EventDetails::FoundByFrontend { checks }),
     ];
     let mut replicas = [1, 2, 3].map(replica).to_vec();
     for (replica, events) in replicas.iter_mut().zip([voter, winner]) {
@@ -122,10 +129,6 @@ pub(crate) fn outage() -> ObservedOutage {
         found: Some(1_050.0),
         has_waited: true,
         gap: Some((1_029.5, 1_053.5)),
-        resent: 12,
-        replayed: 2,
-        expired: 0,
-        newest_order: 500,
     }
 }
 

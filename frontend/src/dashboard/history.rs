@@ -4,28 +4,19 @@ use bazaar_protocol::{
     ReplicaId,
     status::{
         events::{EventDetails, RaftEvent},
-        failover::{Action, Failover, History, Step, UnixMs},
+        failover::{Action, CatchUp, Failover, History, Step, UnixMs},
     },
 };
 
 use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 
-/// Number of failovers shown.
-pub(crate) const FAILOVERS_MAX: usize = 5;
+/// Number of failovers and catch-ups shown.
+pub(crate) const STORIES_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
 /// other replicas keeps answering until the frontend hears of the new one. This also allows for different clocks.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
-
-/// What the replicas currently report about their orders. It shows whether a failover has lost any.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Orders {
-    /// The number of orders on the leader.
-    pub(crate) held: Option<u64>,
-    /// The order number up to which the replicas agree. `None` if they do not agree.
-    pub(crate) agreed: Option<u64>,
-}
 
 /// The events of all replicas, newest first.
 pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, RaftEvent)> {
@@ -52,6 +43,7 @@ fn sentence(event: &RaftEvent) -> String {
         EventDetails::NoLeader { .. } => "has no leader".into(),
         EventDetails::TransferFailed { .. } => "leadership transfer failed".into(),
         EventDetails::SnapshotRefused { by, .. } => format!("replica {by} refused a snapshot"),
+        EventDetails::SetAside { .. } => "moved its corrupt files aside".into(),
         EventDetails::Other => "an event of another version".into(),
         _ => event.what.clone(),
     }
@@ -64,17 +56,13 @@ pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
 
 /// Returns the last failovers, newest first. An election counts only if this frontend saw an outage, or if a replica that had
 /// followed the old leader took part. That leaves out a start of the whole cluster.
-pub(crate) fn failovers(
-    replicas: &[ReplicaState],
-    outages: &[ObservedOutage],
-    orders: Orders,
-) -> Vec<ObservedFailover> {
+pub(crate) fn failovers(replicas: &[ReplicaState], outages: &[ObservedOutage]) -> Vec<ObservedFailover> {
     let observed = Failover::all(&history(replicas)).into_iter().rev().map(|mut failover| {
         let outage = outage_during(&failover, outages);
         outage.iter().for_each(|outage| add_steps(outage, &mut failover));
-        ObservedFailover { failover, outage, lost: outage.and_then(|outage| lost(outage.newest_order, orders)) }
+        ObservedFailover { failover, outage }
     });
-    observed.filter(|it| it.outage.is_some() || !it.failover.followers.is_empty()).take(FAILOVERS_MAX).collect()
+    observed.filter(|it| it.outage.is_some() || !it.failover.followers.is_empty()).take(STORIES_MAX).collect()
 }
 
 /// The outage at whose end this frontend found the winner of `failover`.
@@ -93,8 +81,9 @@ fn outage_during(failover: &Failover, outages: &[ObservedOutage]) -> Option<Obse
 /// Adds what this frontend did during `outage` to the steps of `failover`.
 fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     let leader = failover.leader;
-    // A leader is found only when it is ready, but the clock of its machine can be ahead.
-    let ready = failover.ready().unwrap_or(failover.elected);
+    // The leader records when it was found, and the clock of its machine can be ahead.
+    let found = failover.time_of(|action| matches!(action, Action::RouteFound { .. }));
+    let found = found.or(failover.ready()).unwrap_or(failover.elected);
     let mut add = |at: Option<UnixMs>, replica, action| {
         if let Some(at) = at {
             failover.add(Step { at, replica, action });
@@ -104,25 +93,22 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     add(outage.gap.map(|(begin, _)| begin).filter(|begin| *begin < outage.noticed), outage.lost, Action::TradesStalled);
     // The frontend may give up on the old leader only because it has found the new one. That is one step.
     add(Some(outage.noticed).filter(|at| Some(*at) != outage.found), outage.lost, Action::RouteLost);
-    add(outage.found.map(|at| at.max(ready)), leader, Action::RouteFound);
-    add(outage.gap.map(|(_, end)| end.max(ready)), leader, Action::TradeAnswered);
+    add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAnswered);
 }
 
-/// Returns how many acknowledged orders a failover has lost. `newest` is the highest order number that was answered
-/// before it. Order numbers have no gaps, so comparing numbers is enough. Returns `None` while the replicas do not yet
-/// agree on all orders up to `newest`.
-fn lost(newest: u64, orders: Orders) -> Option<u64> {
-    let held = orders.held?;
-    let agreed = orders.agreed?;
-    if held < newest {
-        // The new leader has fewer orders than were acknowledged, which Raft must never allow.
-        Some(newest - held)
-    } else if agreed >= newest {
-        Some(0)
-    } else {
-        // A follower is still catching up, so the digests do not cover all acknowledged orders yet.
-        None
-    }
+/// Returns the last catch-ups that no failover contains, newest first. A return that changed nothing is left out, and so
+/// is the first start of a replica.
+pub(crate) fn catch_ups(replicas: &[ReplicaState]) -> Vec<CatchUp> {
+    let matters = |step: &Step| match step.action {
+        Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
+        Action::QuorumBack => true,
+        _ => false,
+    };
+    let mut all = CatchUp::all(&history(replicas));
+    all.retain(|it| it.old_term > 0 && !it.follows_failover() && it.steps.iter().any(matters));
+    all.sort_by_key(|it| std::cmp::Reverse(it.steps.last().map(|step| step.at as u64)));
+    all.truncate(STORIES_MAX);
+    all
 }
 
 #[cfg(test)]
@@ -130,21 +116,18 @@ mod tests {
     use super::*;
     use crate::dashboard::fixtures::{self, outage};
 
-    const AGREED: Orders = Orders { held: Some(510), agreed: Some(505) };
-
     fn newest(outages: &[ObservedOutage]) -> ObservedFailover {
-        failovers(&fixtures::after_a_crash(), outages, AGREED).remove(0)
+        failovers(&fixtures::after_a_crash(), outages).remove(0)
     }
 
     #[test]
     fn the_steps_of_the_frontend_enclose_the_election_even_if_its_clock_is_behind() {
         for found in [1_050.0, 1_039.0] {
             let outage = ObservedOutage { found: Some(found), gap: Some((1_029.5, found + 3.5)), ..outage() };
-            let ObservedFailover { failover, lost, .. } = newest(&[outage]);
+            let ObservedFailover { failover, .. } = newest(&[outage]);
             let actions: Vec<Action> = failover.steps.into_iter().map(|step| step.action).collect();
             assert_eq!(actions[..2], [Action::TradesStalled, Action::RouteLost]);
-            assert_eq!(actions[6..], [Action::Ready, Action::RouteFound, Action::TradeAnswered]);
-            assert_eq!(lost, Some(0));
+            assert!(matches!(actions[6..], [Action::Ready, Action::RouteFound { .. }, Action::TradeAnswered]));
         }
     }
 
@@ -152,19 +135,11 @@ mod tests {
     fn an_election_among_replicas_that_have_all_just_started_is_no_failover() {
         let mut replicas = fixtures::after_a_crash();
         for replica in 0..2 {
-            assert_eq!(failovers(&replicas, &[], AGREED).len(), 1);
+            assert_eq!(failovers(&replicas, &[]).len(), 1);
             replicas[replica].raft.as_mut().unwrap().events[0].details = EventDetails::Started { starts: 2 };
         }
-        assert_eq!(failovers(&replicas, &[], AGREED), []);
-        assert_eq!(failovers(&replicas, &[outage()], AGREED).len(), 1);
-    }
-
-    #[test]
-    fn lost_orders_are_counted_only_if_the_replicas_agree() {
-        assert_eq!(lost(500, Orders { held: None, agreed: Some(505) }), None);
-        assert_eq!(lost(500, Orders { held: Some(510), agreed: None }), None);
-        assert_eq!(lost(500, Orders { held: Some(510), agreed: Some(490) }), None);
-        assert_eq!(lost(500, Orders { held: Some(498), agreed: Some(497) }), Some(2));
+        assert_eq!(failovers(&replicas, &[]), []);
+        assert_eq!(failovers(&replicas, &[outage()]).len(), 1);
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl<'a> Lanes<'a> {
         if log.and_then(|log| log.purged).is_some_and(|purged| index <= purged.index) {
             return Cell::Purged;
         }
-        if lane.replica.is_current || index > self.last() {
+        if lane.replica.is_current || lane.replica.is_empty() || index > self.last() {
             return Cell::Missing;
         }
         // The replica's log has grown since its last report. It is sure to have the committed entries that it added

@@ -1,8 +1,8 @@
 //! The dashboard at `/ui`, on which people can trade and watch the cluster work.
 //!
 //! It has two views. *Market* is a script that uses the public API like any other client (`assets/market.js`).
-//! *Cluster* shows the processes, their logs, and a replay of each failover. The frontend renders that view as HTML, and
-//! browsers update it from a stream of server-sent events.
+//! *Cluster* shows the processes, their logs, and a replay of each failover and catch-up. The frontend renders
+//! that view as HTML, and browsers update it from a stream of server-sent events.
 //!
 //! # How the view Cluster is updated
 //!
@@ -21,7 +21,7 @@
 //!
 //! - All clients that may read get the same stream, so it must not contain operations, accounts, idempotency keys or
 //!   internal addresses. The operations of a log entry are fetched separately, and filtered for each client
-//!   ([`log_entry`]).
+//!   ([`log_entry`]). Only a local cluster shows the text of warnings.
 //! - The page shows only what a process has reported. What is unknown or outdated is marked as such.
 //! - The updates cost the cluster the same for any number of browsers, and stop soon after the last dashboard is
 //!   closed.

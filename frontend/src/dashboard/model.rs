@@ -1,13 +1,13 @@
 //! The state of the cluster at one update of the dashboard.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bazaar_protocol::{
     ReplicaId,
     api::{Health, Role},
     status::{
         events::RaftEvent,
-        failover::{Failover, UnixMs},
+        failover::{CatchUp, Failover, UnixMs},
         health::{Absence, ClusterHealth, ReplicaReport},
         raft_view::RaftView,
     },
@@ -25,7 +25,9 @@ pub(crate) struct View {
     /// The cluster's state without the time since the election. Screen readers get this form, because it changes only
     /// when something happens.
     pub(crate) steady: ClusterHealth,
-    /// Sorted by ID.
+    /// The warnings of `bazaar status`, as far as the page may show them.
+    pub(crate) warnings: BTreeSet<String>,
+    /// The members, and all other replicas that respond. Sorted by ID.
     pub(crate) replicas: Vec<ReplicaState>,
     /// Why the catalog is not ready, or `None` if it is.
     pub(crate) catalog_problem: Option<String>,
@@ -39,6 +41,8 @@ pub(crate) struct View {
     pub(crate) digest_number: u64,
     /// The last failovers, newest first.
     pub(crate) failovers: Vec<ObservedFailover>,
+    /// The last catch-ups that are not part of a failover, newest first.
+    pub(crate) catch_ups: Vec<CatchUp>,
     /// The last events of all replicas, newest first.
     pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
@@ -62,12 +66,12 @@ pub(crate) struct ReplicaState {
     pub(crate) id: ReplicaId,
     /// The replica's health, or why it did not answer.
     pub(crate) health: Result<Health, Absence>,
-    /// The response time.
-    pub(crate) round_trip: Duration,
     /// The last Raft state that the replica has reported.
     pub(crate) raft: Option<RaftView>,
     /// Whether `raft` is from this update.
     pub(crate) is_current: bool,
+    /// Whether the newest known membership includes the replica. True if no membership is known.
+    pub(crate) is_member: bool,
     /// The digest of the orders up to [`View::digest_number`].
     pub(crate) digest: Option<String>,
 }
@@ -87,9 +91,14 @@ impl ReplicaState {
         self.health.as_ref().is_ok_and(|health| health.role == Role::Leader && health.ready)
     }
 
-    /// Whether this replica answers and has a vote. A learner does not have all orders yet.
-    pub(crate) fn votes(&self) -> bool {
-        self.health.as_ref().is_ok_and(votes)
+    /// Whether the replica reports that it has no data, because it is new or was wiped.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.health.as_ref().is_ok_and(Health::has_no_data)
+    }
+
+    /// Whether the replica was removed from the cluster. It may not know that itself.
+    pub(crate) fn is_removed(&self) -> bool {
+        !self.is_member && !self.is_empty()
     }
 
     /// The replica's current Raft term, or `None` if the replica did not answer.
@@ -105,15 +114,6 @@ impl ReplicaState {
     /// Whether this replica calls itself the leader, but cannot commit.
     pub(crate) fn has_lost_majority(&self) -> bool {
         self.current().is_some_and(|raft| raft.role == Role::Leader && raft.problem.is_some())
-    }
-
-    /// The role in lower case, such as `isolated leader`, or why the replica has reported none, such as `paused`.
-    pub(crate) fn role(&self) -> String {
-        match &self.health {
-            Ok(health) if health.isolated => format!("isolated {}", health.role_name()),
-            Ok(health) => health.role_name(),
-            Err(absence) => absence.state().into(),
-        }
     }
 
     /// The Raft events that this replica has reported, oldest first.
@@ -153,11 +153,6 @@ pub(crate) struct ObservedOutage {
     pub(crate) has_waited: bool,
     /// Start and end of the time in which trades waited and none was answered.
     pub(crate) gap: Option<(UnixMs, UnixMs)>,
-    pub(crate) resent: u64,
-    pub(crate) replayed: u64,
-    pub(crate) expired: u64,
-    /// The newest order that was answered before the outage.
-    pub(crate) newest_order: u64,
 }
 
 /// A failover, and what it meant for the trades of this frontend.
@@ -167,6 +162,4 @@ pub(crate) struct ObservedFailover {
     pub(crate) failover: Failover,
     /// `None` if this frontend was not running or did not use the old leader.
     pub(crate) outage: Option<ObservedOutage>,
-    /// The number of orders that were answered before the failover and are missing now. `None` if it is not certain.
-    pub(crate) lost: Option<u64>,
 }

@@ -13,8 +13,6 @@ use bazaar_protocol::{
 use bazaar_server::CallError;
 use bazaar_shop::{Operation, order::Decision};
 
-use super::outages::TradeCounts;
-
 /// How many calls of one batcher may be in flight at the same time.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
 /// Pause after a failed call, unless another leader is found meanwhile.
@@ -45,9 +43,6 @@ pub trait Item: Clone {
     fn refusal(_responses: &[Self::Response]) -> Option<ApiError> {
         None
     }
-
-    /// Updates the counts for the dashboard. `was_resent` says that an earlier call with the item may have been applied.
-    fn count(_counts: &mut TradeCounts, _response: &Self::Response, _was_resent: bool) {}
 }
 
 impl Item for Operation {
@@ -66,16 +61,6 @@ impl Item for Operation {
     /// Returns the error `no_space` if the leader has refused any of the operations for lack of disk space.
     fn refusal(decisions: &[Decision]) -> Option<ApiError> {
         decisions.contains(&Decision::NoSpace).then(ApiError::no_space)
-    }
-
-    /// Records the highest order number so far, and counts a resent operation that an earlier call had already
-    /// executed.
-    fn count(counts: &mut TradeCounts, decision: &Decision, was_resent: bool) {
-        match decision {
-            Decision::Ordered { number, .. } => counts.newest_order = counts.newest_order.max(*number),
-            Decision::Replayed(_) if was_resent => counts.replayed += 1,
-            _ => {}
-        }
     }
 }
 
@@ -141,7 +126,6 @@ struct Call<I> {
 pub struct Batcher<I> {
     waiting: VecDeque<PendingRequest<I>>,
     calls: BTreeMap<CallId, Call<I>>,
-    counts: TradeCounts,
     /// How long a request is retried.
     timeout: Duration,
     /// No calls are sent before this time.
@@ -151,13 +135,7 @@ pub struct Batcher<I> {
 impl<I: Item> Batcher<I> {
     /// Creates an empty queue. A request fails if it has no response `timeout` after its arrival.
     pub fn new(timeout: Duration) -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            calls: BTreeMap::new(),
-            counts: TradeCounts::default(),
-            timeout,
-            resume_at: MonotonicTime::ZERO,
-        }
+        Self { waiting: VecDeque::new(), calls: BTreeMap::new(), timeout, resume_at: MonotonicTime::ZERO }
     }
 
     /// Queues new requests, or handles the end of a call. The requests of a successful call get their responses in
@@ -242,7 +220,6 @@ impl<I: Item> Batcher<I> {
         let mut rest = responses.into_iter();
         for (position, request) in call.requests.iter().enumerate() {
             let own: Vec<I::Response> = rest.by_ref().take(request.items.len()).collect();
-            own.iter().for_each(|response| I::count(&mut self.counts, response, request.maybe_applied));
             // The first `call.expired` requests have already received an error at their deadline.
             if position >= call.expired {
                 let result = I::refusal(&own)
@@ -258,7 +235,6 @@ impl<I: Item> Batcher<I> {
             // Once set, this flag stays set, because a later rejection says nothing about an earlier call whose
             // response was lost.
             request.maybe_applied |= outcome == CommitStatus::Unknown;
-            self.counts.resent += request.items.len() as u64;
             self.waiting.push_back(request);
         }
         // Calls can fail in any order, so sort to restore the order of arrival.
@@ -280,7 +256,6 @@ impl<I: Item> Batcher<I> {
     /// have been executed gets `outcome_unknown`. Any other request gets the error that `unavailable` returns.
     pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<GatewayEffect>) {
         let mut fail = |request: &PendingRequest<I>| {
-            self.counts.expired += request.items.len() as u64;
             let error = match (I::IS_WRITE, request.maybe_applied) {
                 (false, _) => unavailable(),
                 // The entry may be committed, now or later. A client that took this for a failure would buy twice.
@@ -313,11 +288,6 @@ impl<I: Item> Batcher<I> {
 }
 
 impl Batcher<Operation> {
-    /// The counts of retried, replayed and expired trades since the start.
-    pub fn counts(&self) -> TradeCounts {
-        self.counts
-    }
-
     /// When the oldest request without a response arrived.
     pub fn waiting_since(&self) -> Option<MonotonicTime> {
         // A request's deadline is its arrival plus the timeout, so subtract the timeout from the earliest deadline.

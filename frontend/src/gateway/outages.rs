@@ -6,21 +6,8 @@ use bazaar_protocol::{MonotonicTime, ReplicaId};
 
 /// How many outages are remembered. The oldest one is forgotten first.
 pub const OUTAGES_MAX: usize = 16;
-/// Retries within this time after a new leader was found belong to the outage.
+/// Responses within this time after a new leader was found belong to the outage.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
-
-/// Counters for trades.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TradeCounts {
-    /// Trades that were sent again after a failed call.
-    pub resent: u64,
-    /// Resent trades that an earlier attempt had already executed.
-    pub replayed: u64,
-    /// Trades that failed at their deadline.
-    pub expired: u64,
-    /// The highest order number in a response.
-    pub newest_order: u64,
-}
 
 /// The time between two leaders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,8 +28,6 @@ pub struct Outage {
     pub found: Option<MonotonicTime>,
     /// The first answer of the new leader to a call with trades.
     pub first_answer: Option<MonotonicTime>,
-    /// Trades during the outage. `newest_order` is the newest order before it.
-    pub counts: TradeCounts,
 }
 
 impl Outage {
@@ -54,16 +39,9 @@ impl Outage {
         Some((self.last_answer.map_or(waited_from, |last| last.max(waited_from)), self.first_answer?))
     }
 
-    /// Whether the new leader was found so long ago that further retries no longer belong to this outage.
+    /// Whether the new leader was found so long ago that further responses no longer belong to this outage.
     fn is_settled(&self, now: MonotonicTime) -> bool {
         self.found.is_some_and(|found| now.since(found) > SETTLED_AFTER)
-    }
-
-    /// Adds to this outage whatever the gateway's counters have gained between `before` and `now`.
-    fn count(&mut self, now: TradeCounts, before: TradeCounts) {
-        self.counts.resent += now.resent - before.resent;
-        self.counts.replayed += now.replayed - before.replayed;
-        self.counts.expired += now.expired - before.expired;
     }
 }
 
@@ -84,7 +62,6 @@ pub struct Outages {
     leader: Option<ReplicaId>,
     last_contact: MonotonicTime,
     last_answer: Option<MonotonicTime>,
-    counts: TradeCounts,
 }
 
 impl Outages {
@@ -93,7 +70,7 @@ impl Outages {
         self.newest.iter()
     }
 
-    /// Updates the record after each event of the gateway. `leader` and `counts` are the gateway's state after that
+    /// Updates the record after each event of the gateway. `leader` is the gateway's leader after that
     /// event, and `waiting_since` returns the arrival of the oldest unanswered trade. Returns whether the leader or an
     /// outage has changed.
     pub fn observe(
@@ -102,7 +79,6 @@ impl Outages {
         signal: Signal,
         leader: Option<ReplicaId>,
         waiting_since: impl FnOnce() -> Option<MonotonicTime>,
-        counts: TradeCounts,
     ) -> bool {
         let is_change = leader != self.leader;
         if let Some(lost) = self.leader
@@ -110,10 +86,9 @@ impl Outages {
         {
             self.begin(lost, now);
         }
-        let before = self.counts;
         let is_updated = match self.newest.back_mut().filter(|newest| !newest.is_settled(now)) {
             None => false,
-            Some(newest) => update(newest, now, signal, leader, waiting_since, (before, counts)),
+            Some(newest) => update(newest, now, signal, leader, waiting_since),
         };
         if signal != Signal::None {
             self.last_contact = now;
@@ -122,7 +97,6 @@ impl Outages {
             self.last_answer = Some(now);
         }
         self.leader = leader;
-        self.counts = counts;
         is_change || is_updated
     }
 
@@ -140,12 +114,11 @@ impl Outages {
             successor: None,
             found: None,
             first_answer: None,
-            counts: TradeCounts { newest_order: self.counts.newest_order, ..TradeCounts::default() },
         });
     }
 }
 
-/// Adds what one event has shown to the newest outage: retried trades, the new leader, or its first answer. Returns
+/// Adds what one event has shown to the newest outage: a waiting trade, the new leader, or its first answer. Returns
 /// whether the outage has changed.
 fn update(
     outage: &mut Outage,
@@ -153,10 +126,8 @@ fn update(
     signal: Signal,
     leader: Option<ReplicaId>,
     waiting_since: impl FnOnce() -> Option<MonotonicTime>,
-    (before, counts): (TradeCounts, TradeCounts),
 ) -> bool {
     let known = *outage;
-    outage.count(counts, before);
     if outage.found.is_none() && outage.waited_from.is_none() {
         outage.waited_from = waiting_since();
     }
@@ -182,56 +153,51 @@ mod tests {
         MonotonicTime::from_millis(millis)
     }
 
-    fn counted(resent: u64, replayed: u64, newest_order: u64) -> TradeCounts {
-        TradeCounts { resent, replayed, expired: 0, newest_order }
-    }
-
     #[test]
     fn an_outage_lasts_from_the_last_answer_to_the_first() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Contact, Some(3), || None, counted(0, 0, 0));
-        outages.observe(at(90), Signal::Answer, Some(3), || None, counted(0, 0, 41));
-        assert!(outages.observe(at(110), Signal::None, None, || Some(at(89)), counted(5, 0, 41)));
-        assert!(outages.observe(at(140), Signal::Contact, Some(2), || None, counted(5, 0, 41)));
-        assert!(outages.observe(at(150), Signal::Answer, Some(2), || None, counted(5, 2, 46)));
-        assert!(!outages.observe(at(160), Signal::Answer, Some(2), || None, counted(5, 2, 50)));
+        outages.observe(at(10), Signal::Contact, Some(3), || None);
+        outages.observe(at(90), Signal::Answer, Some(3), || None);
+        assert!(outages.observe(at(110), Signal::None, None, || Some(at(89))));
+        assert!(outages.observe(at(140), Signal::Contact, Some(2), || None));
+        assert!(outages.observe(at(150), Signal::Answer, Some(2), || None));
+        assert!(!outages.observe(at(160), Signal::Answer, Some(2), || None));
         let outage = *outages.all().next().unwrap();
         assert_eq!((outage.lost, outage.successor), (3, Some(2)));
         assert_eq!((outage.noticed, outage.found), (at(110), Some(at(140))));
         assert_eq!(outage.gap(), Some((at(90), at(150))));
-        assert_eq!(outage.counts, counted(5, 2, 41));
     }
 
     #[test]
     fn without_trades_no_gap_is_measured() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None, TradeCounts::default());
-        outages.observe(at(500), Signal::None, None, || None, TradeCounts::default());
-        outages.observe(at(510), Signal::Contact, Some(2), || None, TradeCounts::default());
+        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(500), Signal::None, None, || None);
+        outages.observe(at(510), Signal::Contact, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), None);
         // Trades that arrive later did not wait for the new leader.
-        outages.observe(at(600), Signal::None, Some(2), || Some(at(599)), TradeCounts::default());
-        outages.observe(at(601), Signal::Answer, Some(2), || None, TradeCounts::default());
+        outages.observe(at(600), Signal::None, Some(2), || Some(at(599)));
+        outages.observe(at(601), Signal::Answer, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), None);
     }
 
     #[test]
     fn a_trade_long_after_the_outage_does_not_count() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None, TradeCounts::default());
-        outages.observe(at(500), Signal::None, None, || None, TradeCounts::default());
-        outages.observe(at(510), Signal::Contact, Some(2), || None, TradeCounts::default());
-        outages.observe(at(9_000), Signal::Answer, Some(2), || Some(at(8_999)), TradeCounts::default());
+        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(500), Signal::None, None, || None);
+        outages.observe(at(510), Signal::Contact, Some(2), || None);
+        outages.observe(at(9_000), Signal::Answer, Some(2), || Some(at(8_999)));
         assert_eq!(outages.all().next().unwrap().first_answer, None);
     }
 
     #[test]
     fn the_gap_starts_when_a_trade_arrives_after_the_last_answer() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None, TradeCounts::default());
-        outages.observe(at(500), Signal::None, None, || Some(at(480)), TradeCounts::default());
-        outages.observe(at(510), Signal::Contact, Some(2), || None, TradeCounts::default());
-        outages.observe(at(520), Signal::Answer, Some(2), || None, TradeCounts::default());
+        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(500), Signal::None, None, || Some(at(480)));
+        outages.observe(at(510), Signal::Contact, Some(2), || None);
+        outages.observe(at(520), Signal::Answer, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), Some((at(480), at(520))));
     }
 
@@ -240,7 +206,7 @@ mod tests {
         let mut outages = Outages::default();
         for number in 0..3 * OUTAGES_MAX as u64 {
             let leader = (number % 2 == 0).then_some(1);
-            outages.observe(at(number), Signal::Contact, leader, || None, TradeCounts::default());
+            outages.observe(at(number), Signal::Contact, leader, || None);
         }
         assert_eq!(outages.all().count(), OUTAGES_MAX);
     }

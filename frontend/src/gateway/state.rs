@@ -6,10 +6,7 @@ use std::time::Duration;
 use bazaar_protocol::{ApiError, ErrorKind, MonotonicTime, ReplicaId, query::Query};
 use bazaar_shop::Operation;
 
-use super::{
-    batcher::{Batcher, CallId, GatewayEffect, Input, Route},
-    outages::TradeCounts,
-};
+use super::batcher::{Batcher, CallId, GatewayEffect, Input, Route};
 
 /// How long an order read is retried.
 pub const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -92,11 +89,6 @@ impl GatewayState {
     /// Whether a call is still running. Calls to an earlier leader are given up.
     pub fn waits_for(&self, call: CallId) -> bool {
         self.operations.has(call) || self.queries.has(call)
-    }
-
-    /// The counts of retried, replayed and expired trades since the start.
-    pub fn counts(&self) -> TradeCounts {
-        self.operations.counts()
     }
 
     /// When the oldest unanswered trade arrived.

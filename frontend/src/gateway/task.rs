@@ -292,8 +292,7 @@ impl GatewayTask {
             }
             metrics::GATEWAY_LEADER_ID.gauge().set(leader.unwrap_or(0) as f64);
         }
-        let has_changed =
-            self.outages.observe(now, signal, leader, || self.machine.waiting_since(), self.machine.counts());
+        let has_changed = self.outages.observe(now, signal, leader, || self.machine.waiting_since());
         if has_changed {
             *self.shared_outages.lock() = self.outages.all().copied().collect();
         }

@@ -75,7 +75,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     for text in ["replica 2 leads term 5", "newest entries", "what it has recorded may be missing"] {
         assert!(page.text.contains(text), "{text}: {}", page.text);
     }
-    for section in ["events", "log", "cluster", "failovers", "replicas", "traffic"] {
+    for section in ["raft-events", "log", "cluster", "failovers", "traffic"] {
         assert!(page.text.contains(&format!("<section id=\"{section}\"")), "{section}");
     }
     assert!(!page.text.contains("http://") && !page.text.contains("https://"), "the page has an external URL");
@@ -221,6 +221,8 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     }
     let done = command(&bazaar, TOKEN, &own, kill()).await;
     assert_eq!((done.status, &done.json()["data"]["output"]), (200, &json!("cluster kill 1")));
+    let done = command(&bazaar, TOKEN, &own, json!({ "verb": "compact", "name": "--help" })).await;
+    assert_eq!(done.json()["data"]["output"], "cluster compact --data", "the name must not reach the command");
 }
 
 #[tokio::test]

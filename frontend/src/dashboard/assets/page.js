@@ -64,7 +64,12 @@ function showPart(name, markup) {
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
   // The banner has a clock, so it comes every second.
   if (name === "state") refreshEntry();
-  if (name === "failovers") showReplay();
+  if (name === "cluster") showControls();
+  if (name === "failovers") {
+    showReplay();
+    // A very long story scrolls. Its newest step stays in view, unless the user is reading another one.
+    if (!replay && !document.querySelector(".failover[open]")) scrollToStep(stepsOf().at(-1));
+  }
 }
 
 function toggleHold() {
@@ -106,6 +111,9 @@ async function follow() {
       if (error) throw error;
       showPermissions();
       const response = await request("/ui/events", { signal });
+      // The cluster may have been reset meanwhile, so even a committed entry can be gone.
+      selected = undefined;
+      byId("entry").replaceChildren();
       if (response.ok) await readEvents(response.body);
       else problem = (await response.json()).error.message;
     } catch {
@@ -189,7 +197,10 @@ function showReplay() {
     const stop = list.querySelector("[aria-current]") ?? list.querySelector(".step");
     for (const other of list.querySelectorAll(".step")) other.tabIndex = other === stop ? 0 : -1;
   }
-  byId("replay-controls").hidden = stepsOf().length === 0;
+  const isEmpty = stepsOf().length === 0;
+  // The first story needs the room of the suggestions. After that, they stay as the user leaves them.
+  if (isEmpty !== byId("replay-controls").hidden) byId("experiments")?.toggleAttribute("open", isEmpty);
+  byId("replay-controls").hidden = isEmpty;
   byId("replay-play").textContent = player ? "Pause" : step ? "Play" : "Replay";
   byId("cluster-view").classList.toggle("replaying", Boolean(step));
   byId("replay").hidden = !step;
@@ -206,15 +217,21 @@ function showReplay() {
   show(picture, { markup: frame.innerHTML });
 }
 
+// Scrolls only the list, so that the picture stays where it is.
+function scrollToStep(step) {
+  if (!step) return;
+  const list = byId("part-failovers");
+  const [outer, inner] = [list.getBoundingClientRect(), step.getBoundingClientRect()];
+  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - outer.top);
+}
+
 function goToStep(key, number) {
   const steps = stepsOf(key);
   if (steps.length === 0) return;
   replay = { key: steps[0].closest(".failover").dataset.key, number: Math.max(0, Math.min(number, steps.length - 1)) };
   showReplay();
-  // Scroll only the list, so that the picture stays where it is.
-  const [list, step] = [byId("part-failovers"), steps[replay.number]];
-  const [outer, inner] = [list.getBoundingClientRect(), step.getBoundingClientRect()];
-  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - outer.top);
+  const step = steps[replay.number];
+  scrollToStep(step);
   if (document.activeElement.matches(".step")) step.focus({ preventScroll: true });
 }
 
@@ -303,29 +320,65 @@ async function tradeUntilDecided(body, isWanted) {
 // A restart may take a minute.
 const CONTROL_TIMEOUT_MS = 90_000;
 
+// The process that the buttons act on. Until the user selects one or presses a button, that is the leader.
+let chosenProcess;
 // The frontend runs one command at a time.
+let isBusy = false;
+
+// This runs after each update of the diagram too, which removes what is set here.
+function showControls() {
+  const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
+  const current =
+    nodes.find((node) => node.dataset.node === chosenProcess) ??
+    nodes.find((node) => node.matches(".leader")) ??
+    nodes[0];
+  if (!current) return;
+  for (const node of nodes) node.ariaPressed = String(node === current);
+  const verbs = current.dataset.verbs.split(" ");
+  // The button that ends a fault stands out. Without a fault, that of the first experiment does.
+  const primary = ["resume", "heal", "kill", "restart"].find((verb) => verbs.includes(verb));
+  const button = (verb) => {
+    const look = verb === primary && (verb !== "kill" || current.matches(".leader")) && "primary";
+    return html`<button class="${look}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
+  };
+  byId("controls").dataset.process = current.dataset.node;
+  show(byId("controls"), html`<span>${current.querySelector(".name").textContent}</span>${verbs.map(button)}`);
+  for (const other of document.querySelectorAll("[data-verb]")) other.ariaDisabled = isBusy ? "true" : null;
+}
+
+function selectProcess(event) {
+  const node = event.target.closest("[data-verbs]");
+  if (!node || (event.type === "keydown" && !["Enter", " "].includes(event.key))) return;
+  event.preventDefault();
+  chosenProcess = node.dataset.node;
+  showControls();
+}
+
+// `name` is undefined for a command that acts on the whole cluster.
 async function control(verb, name) {
-  const [diagram, output] = [byId("part-cluster"), byId("playground-result")];
-  if (diagram.ariaDisabled) return;
-  diagram.ariaDisabled = "true";
-  output.textContent = `${verb} ${name} …`;
+  if (isBusy) return;
+  isBusy = true;
+  chosenProcess = name ?? chosenProcess;
+  endReplay();
+  showControls();
+  const output = byId("playground-result");
+  output.textContent = `Running: bazaar cluster ${verb} …`;
+  output.classList.remove("bad");
   const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
   const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
-  diagram.ariaDisabled = null;
-  // The page shows the steps of an election itself.
-  output.textContent = error
-    ? error.message
-    : data.output
-        .split("\n")
-        .filter((line) => !/^ *\d+ ms /.test(line))
-        .join("; ");
+  isBusy = false;
+  showControls();
+  output.classList.toggle("bad", Boolean(error));
+  // The page shows the steps of an election or a catch-up itself.
+  const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
+  output.textContent = error ? error.message : lines.join("; ");
 }
 
 function handleClick(event) {
   const target = event.target.closest("button, a.cell");
   if (!target || event.ctrlKey || event.metaKey || event.shiftKey) return;
-  const { verb, process } = target.dataset;
-  if (verb) control(verb, process);
+  const { verb } = target.dataset;
+  if (verb) control(verb, target.parentElement.dataset.process);
   if (target.matches(".step")) selectStep(target);
   if (target.matches("a.cell")) {
     event.preventDefault();
@@ -339,6 +392,8 @@ if (byId("part-state")) {
   document.addEventListener("keydown", moveSelection);
   document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
   window.addEventListener("hashchange", showView);
+  window.addEventListener("hashchange", showControls);
+  for (const type of ["click", "keydown"]) byId("part-cluster").addEventListener(type, selectProcess);
   document.addEventListener("keydown", handleReplayKey);
   byId("hold").addEventListener("click", toggleHold);
   byId("replay-back").addEventListener("click", () => stepByHand(-1));

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::{
     Verbs,
-    picture::{Look, Message, Node, Picture},
+    picture::{Kind, Look, Message, Node, Picture},
     text::clock,
 };
 use crate::dashboard::{
@@ -22,12 +22,15 @@ pub(super) fn state(view: &View) -> Markup {
         ClusterState::Unavailable => "unavailable",
         ClusterState::Unknown => "unknown",
     };
+    let sentence = &view.condition.sentence;
+    let (verdict, reasons) = sentence.split_once(": ").unwrap_or((sentence, ""));
     html! {
         div #banner class={ "banner " (class) } {
-            p.sentence aria-hidden="true" { (view.condition.sentence) }
+            p.sentence aria-hidden="true" { strong { (verdict) } " " span { (reasons) } }
             p.visually-hidden role="status" { (view.steady.sentence) }
             p.now { (&clock(view.at_unix_ms)[..8]) " UTC" }
         }
+        div #warnings role="status" { @for warning in &view.warnings { p { (warning) } } }
     }
 }
 
@@ -49,37 +52,64 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
         route: view.route.filter(is_reachable),
         publisher: view.leader().filter(|_| view.catalog_problem.is_none()).map(|leader| leader.id),
         messages: view.leader().map(|leader| copies(leader, &view.replicas)).unwrap_or_default(),
+        checks: Vec::new(),
     };
-    picture.render()
+    html! {
+        (picture.render())
+        @if let Some(replica) = view.replicas.iter().find(|replica| lacks_leader(replica)) {
+            p.note #pre-vote {
+                "Replica " (replica.id) " has no leader, but is not a candidate. It first asks whether a majority would "
+                "vote for it (pre-vote), and raises its term only if it could win."
+            }
+        }
+    }
+}
+
+/// Whether the replica is a follower that hears no leader. It may still remember the last one.
+fn lacks_leader(replica: &ReplicaState) -> bool {
+    let has_problem = replica.current().is_some_and(|raft| raft.problem.is_some());
+    let follower = replica.health.as_ref().ok().filter(|health| health.role == Role::Follower);
+    replica.is_member && follower.is_some_and(|health| health.leader.is_none() || health.isolated || has_problem)
 }
 
 /// One arrow from the leader to each replica that says that it hears this leader.
 fn copies(leader: &ReplicaState, replicas: &[ReplicaState]) -> Vec<Message> {
     let follows = |other: &&ReplicaState| {
         let hears = other.health.as_ref().is_ok_and(|health| health.leader == Some(leader.id));
-        hears && other.id != leader.id && !other.is_isolated() && !leader.is_isolated()
+        hears
+            && other.is_member
+            && !lacks_leader(other)
+            && other.id != leader.id
+            && !other.is_isolated()
+            && !leader.is_isolated()
     };
-    let message = |other: &ReplicaState| Message { from: leader.id, to: other.id, label: "entries, heartbeats" };
+    let message = |other: &ReplicaState| Message { from: leader.id, to: other.id, kind: Kind::Heartbeats };
     replicas.iter().filter(follows).map(message).collect()
 }
 
-/// The box of one replica, with its role, its term and its buttons.
+/// The node of one replica, with its role, its term and its buttons.
 fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Node {
     let mut verbs = verbs(&format!("replica-{}", replica.id)).to_vec();
     // Only a running process can be paused, and only a running replica can be isolated or healed.
     if verbs.contains(&Verb::Pause) {
         verbs.push(if replica.is_isolated() { Verb::Heal } else { Verb::Isolate });
     }
-    let Ok(health) = &replica.health else { return Node { verbs, ..Node::new(Look::Down, replica.role()) } };
+    let health = match &replica.health {
+        Ok(health) => health,
+        Err(absence) => return Node { verbs, ..Node::new(Look::Down, absence.state()) },
+    };
+    if replica.is_removed() {
+        return Node { verbs, ..Node::new(Look::Unrecorded, "removed") };
+    }
     let (look, remark) = match health.role {
-        Role::Leader if replica.has_lost_majority() => (Look::Waiting, ", no majority"),
+        Role::Candidate => (Look::Candidate, ""),
         Role::Leader if health.ready && !health.isolated => (Look::Leader, ""),
-        Role::Follower if health.leader.is_none() => (Look::Waiting, ", no leader"),
+        Role::Follower if lacks_leader(replica) => (Look::Waiting, ", no leader"),
         Role::Follower => (Look::Follower, ""),
         _ => (Look::Waiting, ""),
     };
     let state = format!("{}, term {}{remark}", health.role_name(), health.term);
-    Node { look, state, is_cut: health.isolated, verbs }
+    Node { look, state, is_cut: health.isolated, lacks_quorum: replica.has_lost_majority(), verbs }
 }
 
 #[cfg(test)]
@@ -96,8 +126,8 @@ mod tests {
         let html = diagram(&view, &|_| &[]).into_string();
         assert!(html.contains("class=\"node leader\" data-node=\"3\""), "{html}");
         assert!(html.contains("class=\"node down\" data-node=\"1\""));
-        assert_eq!((html.matches("<line class=\"trades\"").count(), html.matches("heartbeats").count()), (1, 1));
-        assert!(!html.contains("<button"));
+        assert_eq!((html.matches("link trades").count(), html.matches("link heartbeats").count()), (1, 1));
+        assert!(!html.contains("button"));
     }
 
     #[test]
@@ -110,8 +140,8 @@ mod tests {
             view.catalog_absence = Some(absence.clone());
             fixtures::stop(&mut view.replicas[0], absence);
             let html = diagram(&view, &|_| &[]).into_string();
-            assert_eq!(html.matches(&format!("<span>{state}</span>")).count(), 2, "{html}");
-            assert!(!html.contains("lookups"), "{html}");
+            assert_eq!(html.matches(&format!(">{state}</tspan>")).count(), 2, "{html}");
+            assert!(!html.contains("link stocks"), "{html}");
         }
     }
 
@@ -120,16 +150,15 @@ mod tests {
         let mut view = fixtures::view();
         view.replicas[2].raft.as_mut().unwrap().problem = Some("replica 1 at 10.0.0.1 does not answer".into());
         let html = diagram(&view, &|_| &[]).into_string();
-        assert!(html.contains("leader, term 7, no majority") && !html.contains("node leader"), "{html}");
+        assert!(html.contains("leader, term 7, no quorum") && !html.contains("node leader"), "{html}");
     }
 
     #[test]
-    fn the_buttons_of_a_playground_are_on_the_processes() {
-        let verbs: Verbs<'_> =
-            &|name| if name == "replica-1" { &[Verb::Kill, Verb::Resume] } else { &[Verb::Kill, Verb::Pause] };
-        let html = diagram(&fixtures::view(), verbs).into_string();
-        assert_eq!(html.matches("data-verb=\"kill\"").count(), 4, "three replicas and the catalog");
-        assert!(html.contains("aria-label=\"resume replica 1\"") && html.contains("aria-label=\"pause replica 2\""));
+    fn a_follower_without_a_leader_comes_with_an_explanation_of_pre_vote() {
+        let mut view = fixtures::view();
+        assert!(!diagram(&view, &|_| &[]).into_string().contains("pre-vote"));
+        view.replicas[0].health.as_mut().unwrap().leader = None;
+        assert!(diagram(&view, &|_| &[]).into_string().contains("pre-vote"));
     }
 
     #[test]
@@ -137,9 +166,8 @@ mod tests {
         let mut view = fixtures::view();
         view.replicas[0].health.as_mut().unwrap().isolated = true;
         let html = diagram(&view, &|_| &[Verb::Pause]).into_string();
-        assert!(html.contains("isolated\" data-node=\"1\"") && html.contains("✕ cut"), "{html}");
-        assert!(html.contains("\"heal replica 1\"") && html.contains("\"isolate replica 2\""), "{html}");
-        assert!(!html.contains("isolate catalog"), "{html}");
+        let texts = ["link cut", "link heartbeats", "pause heal", "pause isolate"];
+        assert_eq!(texts.map(|text| html.matches(text).count()), [2, 1, 1, 2], "{html}");
     }
 
     #[test]

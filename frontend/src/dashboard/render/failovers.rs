@@ -1,24 +1,40 @@
-//! The failovers, each as a replay: a list of steps, and for each step a picture of the processes at that moment.
+//! The failovers and catch-ups, each as a replay: a list of steps, with a picture of the processes for each step.
 //!
 //! The page's script only chooses which of these pictures is shown. A picture has nothing but what the steps so far have
 //! said, so a process that has recorded nothing appears without a state.
 
+use std::collections::BTreeSet;
+
 use bazaar_protocol::{
     ReplicaId,
     status::{
-        failover::{Action, Failover, Step},
-        health::counted,
+        events::{CaughtUp, CheckResult, HealthCheck},
+        failover::{Action, CatchUp, Failover, Step, UnixMs},
     },
 };
 use maud::{Markup, html};
 
 use super::{
-    picture::{Look, Message, Node, Picture},
+    picture::{Kind, Look, Message, Node, Picture},
     text::{clock, grouped, ms},
 };
-use crate::dashboard::model::{ObservedFailover, ObservedOutage, View};
+use crate::dashboard::{
+    history::STORIES_MAX,
+    model::{ObservedFailover, ObservedOutage, View},
+};
 
-/// Renders the last failovers: the newest in full, and the older ones collapsed.
+/// A failover or a catch-up, ready to be listed.
+struct Story {
+    /// The time in the headline. It also identifies the story while more steps arrive.
+    at: UnixMs,
+    /// The time of the last step, by which the list is sorted.
+    ended: UnixMs,
+    title: String,
+    figures: Markup,
+    frames: Vec<Markup>,
+}
+
+/// Renders the last failovers and catch-ups: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {
     // Of these replicas, the newest events are not known. The last old leader has missed the election anyway.
     let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
@@ -26,104 +42,163 @@ pub(super) fn list(view: &View) -> Markup {
     let caveat = absent.next().map(|replica| {
         html! { p.note { "Replica " (replica.id) " does not answer, so what it has recorded may be missing here." } }
     });
-    let Some((newest, older)) = view.failovers.split_first() else {
+    let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
+    let mut stories: Vec<Story> = view.failovers.iter().map(|observed| failover_story(observed, &replicas)).collect();
+    stories.extend(view.catch_ups.iter().filter_map(|catch_up| catch_up_story(catch_up, &replicas)));
+    stories.sort_by(|one, other| other.ended.total_cmp(&one.ended));
+    stories.truncate(STORIES_MAX);
+    let Some((newest, older)) = stories.split_first() else {
         return caveat.unwrap_or_else(|| {
             html! {
-                p { "No failover yet. When the leader fails, the other replicas elect a new one." }
-                p { "You can then replay that election here, step by step." }
+                p.empty { "No failover yet" }
+                p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
             }
         });
     };
-    let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
-    let key = |observed: &ObservedFailover| format!("term-{}", observed.failover.term);
-    html! {
-        div.failover data-key=(key(newest)) { p.title { (title(newest)) } (replay(newest, &replicas)) }
-        @if let Some(caveat) = caveat { (caveat) }
-        @for observed in older {
-            details.failover data-key=(key(observed)) { summary { (title(observed)) } (replay(observed, &replicas)) }
+    let key = |story: &Story| format!("{} {}", story.at, story.title);
+    let title = |story: &Story| html! { (story.title) " " time { (&clock(story.at)[..8]) } };
+    let body = |story: &Story| {
+        html! {
+            dl.figures { (story.figures) }
+            ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &story.frames { (frame) } }
         }
-    }
-}
-
-/// Renders the headline of a failover: its time as `HH:MM:SS`, the new leader, and how long trades waited.
-fn title(ObservedFailover { failover, outage, .. }: &ObservedFailover) -> Markup {
+    };
     html! {
-        time { (&clock(failover.elected)[..8]) } " Replica " (failover.leader) " took over in term " (failover.term) "."
-        @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { " Trades waited " strong { (ms(end - begin)) } "." }
+        div.failover data-key=(key(newest)) { p.title { (title(newest)) } (body(newest)) }
+        @if let Some(caveat) = caveat { (caveat) }
+        @for story in older { details.failover data-key=(key(story)) { summary { (title(story)) } (body(story)) } }
     }
 }
 
-/// Renders the steps of a failover as buttons, each with its hidden picture, below the effect on trades.
-fn replay(ObservedFailover { failover, outage, lost }: &ObservedFailover, replicas: &[ReplicaId]) -> Markup {
-    let began = failover.steps.first().map_or(failover.elected, |step| step.at);
+fn failover_story(ObservedFailover { failover, outage }: &ObservedFailover, replicas: &[ReplicaId]) -> Story {
+    let Failover { old_leader, old_term, leader, term, elected, steps, .. } = failover;
     let mut picture = before(failover, outage.as_ref(), replicas);
     let mut frames = vec![frame(
+        "plain",
         "before",
-        &format!("replica {} led term {}", failover.old_leader, failover.old_term),
+        &format!("replica {old_leader} led term {old_term}"),
         "A crash or a pause leaves no record, so the times count from its first sign.",
         &picture,
     )];
-    for step in &failover.steps {
+    for step in steps {
         advance(&mut picture, step, failover);
-        let time = format!("{} ms", grouped((step.at - began).round() as u64));
-        frames.push(frame(&time, &step.to_string(), explanation(&step.action), &picture));
+        frames.push(step_frame(step, steps[0].at, &picture));
     }
-    html! {
-        p.note {
-            @if let Some(outage) = outage { (counts(outage)) }
-            @if let Some(lost) = lost { " Orders lost: " (lost) "." }
-        }
-        ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in frames { (frame) } }
-    }
+    let figures = html! {
+        (figure("Leader", &format!("{old_leader} → {leader}")))
+        @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration(end - begin))) }
+        @if outage.is_some_and(|outage| !outage.has_waited) { (figure("No trades were waiting", "–")) }
+        @if let Some(result) = caught_up(steps) { (catch_up_figure(result)) }
+    };
+    let ended = steps.last().map_or(*elected, |step| step.at);
+    Story { at: *elected, ended, title: format!("Replica {leader} took over in term {term}"), figures, frames }
 }
 
-/// Renders one step.
-fn frame(time: &str, sentence: &str, explanation: &str, picture: &Picture) -> Markup {
+fn catch_up_story(CatchUp { replica, term, steps, .. }: &CatchUp, replicas: &[ReplicaId]) -> Option<Story> {
+    let result = caught_up(steps)?;
+    let mut picture = blank(replicas.iter().copied().chain([*replica, result.leader]));
+    put(&mut picture, result.leader, leader(*term));
+    picture.node(*replica)?.is_cut = steps.iter().any(|step| step.action == Action::Healed);
+    let mut frames = Vec::new();
+    for step in steps {
+        draw(&mut picture, step, result.leader, *term);
+        frames.push(step_frame(step, steps[0].at, &picture));
+    }
+    Some(Story {
+        at: steps.first()?.at,
+        ended: steps.last()?.at,
+        title: format!("Replica {replica} caught up in term {term}"),
+        figures: html! { (catch_up_figure(result)) (figure("Entries replayed", &grouped(result.entries))) },
+        frames,
+    })
+}
+
+/// The result of the last catch-up among `steps`.
+fn caught_up(steps: &[Step]) -> Option<CaughtUp> {
+    steps.iter().rev().find_map(|step| if let Action::CaughtUp(result) = step.action { Some(result) } else { None })
+}
+
+fn catch_up_figure(result: CaughtUp) -> Markup {
+    let name = if result.by_snapshot { "Catch-up by snapshot" } else { "Catch-up by log replay" };
+    figure(name, &format!("{} ms", grouped(result.took_ms)))
+}
+
+fn figure(name: &str, value: &str) -> Markup {
+    html! { div { dt { (name) } dd { (value) } } }
+}
+
+fn duration(millis: f64) -> String {
+    if millis < 1_000.0 { ms(millis) } else { format!("{:.1} s", millis / 1_000.0) }
+}
+
+/// Renders a recorded step of a story that `began` at that time.
+fn step_frame(step: &Step, began: UnixMs, picture: &Picture) -> Markup {
+    let class = match step.action {
+        Action::Isolated | Action::Noticed { .. } | Action::QuorumLost => "fault",
+        Action::Elected { .. } | Action::CaughtUp(_) => "milestone",
+        _ => "plain",
+    };
+    let time = format!("{} ms", grouped((step.at - began).round() as u64));
+    frame(class, &time, &step.to_string(), explanation(&step.action), picture)
+}
+
+/// Renders one step as a button, with its hidden picture.
+fn frame(class: &str, time: &str, sentence: &str, explanation: &str, picture: &Picture) -> Markup {
     html! {
-        li {
+        li class=(class) {
             button.step type="button" tabindex="-1" { time { (time) } " " span { (sentence) } }
             div.frame hidden data-explanation=(explanation) { (picture.render()) }
         }
     }
 }
 
-/// The picture before the first step.
-fn before(failover: &Failover, outage: Option<&ObservedOutage>, replicas: &[ReplicaId]) -> Picture {
-    let Failover { old_leader, old_term, .. } = *failover;
-    let node = |id: ReplicaId| match id {
-        _ if id == old_leader => Node::new(Look::Leader, format!("leader, term {old_term}")),
-        _ if failover.followers.contains(&id) => follower(old_term),
-        _ => unrecorded(),
-    };
-    let message = |to: &ReplicaId| Message { from: old_leader, to: *to, label: "entries, heartbeats" };
+/// A picture in which nothing is known of any process.
+fn blank(replicas: impl Iterator<Item = ReplicaId>) -> Picture {
     Picture {
-        frontend: outage.map_or_else(unrecorded, |outage| sending_to(outage.lost)),
+        frontend: unrecorded(),
         catalog: unrecorded(),
-        replicas: replicas.iter().map(|id| (*id, node(*id))).collect(),
-        route: outage.map(|outage| outage.lost),
+        replicas: BTreeSet::from_iter(replicas).into_iter().map(|id| (id, unrecorded())).collect(),
+        route: None,
         publisher: None,
-        messages: failover.followers.iter().map(message).collect(),
+        messages: Vec::new(),
+        checks: Vec::new(),
     }
 }
 
-/// Changes the picture to show one more step of `failover`.
+/// The picture before the first step.
+fn before(failover: &Failover, outage: Option<&ObservedOutage>, replicas: &[ReplicaId]) -> Picture {
+    let Failover { old_leader, old_term, .. } = *failover;
+    // A replica that took part may have been removed since.
+    let actors = failover.steps.iter().map(|step| step.replica).chain([old_leader]);
+    let mut picture = blank(replicas.iter().copied().chain(actors));
+    put(&mut picture, old_leader, leader(old_term));
+    for &id in &failover.followers {
+        put(&mut picture, id, follower(old_term));
+        send(&mut picture, old_leader, id, Kind::Heartbeats);
+    }
+    picture.route = outage.map(|outage| outage.lost);
+    picture.frontend = picture.route.map_or_else(unrecorded, sending_to);
+    picture
+}
+
+/// Changes the picture to show one more step of `failover`, including what follows from its other steps.
 fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     let replica = step.replica;
+    draw(picture, step, failover.leader, failover.term);
     // A leader that is cut off or hands over has recorded that, and so has kept running.
     let is_gone = failover.time_of(|action| matches!(action, Action::Isolated | Action::Transferred { .. })).is_none();
-    picture.messages.clear();
-    let mut send = |from, to, label| picture.messages.push(Message { from, to, label });
-    // The box that the step changes, if that is one of a replica.
-    let change = match step.action {
-        Action::Noticed { leader, exited: true } => Some((leader, Node::new(Look::Down, "has exited"))),
-        Action::Noticed { leader, .. } if is_gone => Some((leader, Node::new(Look::Down, "silent"))),
+    // The old leader is gone, but nobody has recorded how.
+    let forget_old_leader = |picture: &mut Picture| {
+        if let Some(old) = picture.node(failover.old_leader).filter(|old| old.look == Look::Leader && !old.is_cut) {
+            *old = unrecorded();
+        }
+    };
+    match step.action {
+        Action::Noticed { leader, exited: false } if is_gone => put(picture, leader, Node::new(Look::Down, "silent")),
         Action::TradesStalled | Action::RouteLost if is_gone && Some(step.at) < failover.caused() => {
-            Some((replica, Node::new(Look::Down, "no answer")))
+            put(picture, replica, Node::new(Look::Down, "no answer"));
         }
-        Action::Transferred { to, .. } => {
-            send(replica, to, "take over");
-            None
-        }
+        Action::QuorumLost if step.at <= failover.elected => forget_old_leader(picture),
         Action::Stood { term } => {
             // Only an answer proves that a request has arrived.
             for answer in &failover.steps {
@@ -132,43 +207,13 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
                     && (candidate, asked) == (replica, term)
                     && answer.at <= failover.elected
                 {
-                    send(replica, answer.replica, "vote for me?");
+                    send(picture, replica, answer.replica, Kind::Request);
                 }
             }
-            Some((replica, Node::new(Look::Waiting, format!("candidate, term {term}"))))
-        }
-        Action::Voted { candidate, term } => {
-            send(replica, candidate, "yes");
-            Some((replica, follower(term)))
-        }
-        Action::Refused { candidate, .. } => {
-            send(replica, candidate, "no");
-            None
-        }
-        Action::Elected { term } => Some((replica, Node::new(Look::Leader, format!("leader, term {term}")))),
-        Action::Restarted => Some((replica, Node::new(Look::Waiting, "starting"))),
-        Action::SteppedDown { term } => Some((replica, follower(term))),
-        Action::Truncated { .. } => {
-            send(failover.leader, replica, "entries");
-            None
-        }
-        _ => None,
-    };
-    // A timer started this election. The old leader is gone, but nobody has recorded how.
-    if matches!(step.action, Action::Stood { .. })
-        && failover.caused().is_none()
-        && let Some(old) = picture.node(failover.old_leader).filter(|old| old.look == Look::Leader && !old.is_cut)
-    {
-        *old = unrecorded();
-    }
-    if let Some((id, changed)) = change
-        && let Some(node) = picture.node(id)
-    {
-        *node = changed;
-    }
-    match step.action {
-        Action::Isolated | Action::Healed => {
-            picture.node(replica).into_iter().for_each(|node| node.is_cut = step.action == Action::Isolated);
+            // A timer started this election.
+            if failover.caused().is_none() {
+                forget_old_leader(picture);
+            }
         }
         // The others learn of the new leader by its first entry, which leaves no step. So their old state may be over.
         Action::Ready => {
@@ -176,17 +221,85 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
             let others = picture.replicas.iter_mut().filter(|(id, _)| ![replica, failover.old_leader].contains(id));
             others.filter(|(_, node)| node.state != current).for_each(|(_, node)| *node = unrecorded());
         }
-        Action::TradesStalled => picture.frontend = Node::new(Look::Waiting, format!("waits for replica {replica}")),
+        _ => {}
+    }
+}
+
+/// Draws what one step says by itself. At the end of its story, `last_leader` leads `last_term`.
+fn draw(picture: &mut Picture, step: &Step, last_leader: ReplicaId, last_term: u64) {
+    let replica = step.replica;
+    picture.messages.clear();
+    picture.checks.clear();
+    match step.action {
+        Action::Noticed { leader, exited: true } => put(picture, leader, Node::new(Look::Down, "has exited")),
+        Action::Transferred { to, .. } => send(picture, replica, to, Kind::Transfer),
+        Action::Stood { term } => put(picture, replica, candidate(term)),
+        Action::Voted { candidate, term } => {
+            send(picture, replica, candidate, Kind::Vote);
+            put(picture, replica, follower(term));
+        }
+        Action::Refused { candidate, .. } => send(picture, replica, candidate, Kind::Refusal),
+        Action::Elected { term } => put(picture, replica, leader(term)),
+        Action::Restarted => put(picture, replica, Node::new(Look::Waiting, "starting")),
+        Action::Resumed => put(picture, replica, Node::new(Look::Waiting, "resumed")),
+        Action::SteppedDown { term } => put(picture, replica, follower(term)),
+        Action::Truncated { .. } => send(picture, last_leader, replica, Kind::Entries),
+        Action::Installed { from, .. } => {
+            send(picture, from, replica, Kind::Snapshot);
+            put(picture, replica, follower(last_term));
+        }
+        Action::CaughtUp(result) if result.leader != replica => {
+            send(picture, result.leader, replica, if result.entries > 0 { Kind::Entries } else { Kind::Heartbeats });
+            put(picture, replica, follower(last_term));
+        }
+        Action::Isolated | Action::Healed => {
+            picture.node(replica).into_iter().for_each(|node| node.is_cut = step.action == Action::Isolated);
+        }
+        Action::QuorumLost | Action::QuorumBack => {
+            picture.node(replica).into_iter().for_each(|node| node.lacks_quorum = step.action == Action::QuorumLost);
+        }
+        Action::TradesStalled => picture.frontend = Node::new(Look::Waiting, "waiting"),
         Action::RouteLost => {
-            picture.frontend = Node::new(Look::Waiting, "looks for a leader");
+            picture.frontend = Node::new(Look::Waiting, "no leader");
             picture.route = None;
         }
-        Action::RouteFound => {
+        Action::RouteFound { .. } | Action::TradeAnswered => {
             picture.frontend = sending_to(replica);
             picture.route = Some(replica);
         }
-        _ => {}
+        Action::Noticed { .. } | Action::Ready | Action::CaughtUp(_) => {}
     }
+    if let Action::RouteFound { checks } = &step.action {
+        draw_checks(picture, checks);
+    }
+}
+
+/// Shows the frontend's health checks. A replica that they found down could not record that itself.
+fn draw_checks(picture: &mut Picture, checks: &[HealthCheck]) {
+    picture.checks = checks.to_vec();
+    for check in checks.iter().filter(|check| check.result == CheckResult::Down) {
+        if let Some(node) = picture.node(check.replica).filter(|node| node.look == Look::Unrecorded) {
+            *node = Node::new(Look::Down, "down");
+        }
+    }
+}
+
+fn put(picture: &mut Picture, replica: ReplicaId, changed: Node) {
+    if let Some(node) = picture.node(replica) {
+        *node = changed;
+    }
+}
+
+fn send(picture: &mut Picture, from: ReplicaId, to: ReplicaId, kind: Kind) {
+    picture.messages.push(Message { from, to, kind });
+}
+
+fn leader(term: u64) -> Node {
+    Node::new(Look::Leader, format!("leader, term {term}"))
+}
+
+fn candidate(term: u64) -> Node {
+    Node::new(Look::Candidate, format!("candidate, term {term}"))
 }
 
 fn follower(term: u64) -> Node {
@@ -198,7 +311,7 @@ fn sending_to(leader: ReplicaId) -> Node {
 }
 
 fn unrecorded() -> Node {
-    Node::new(Look::Unrecorded, "not recorded")
+    Node::new(Look::Unrecorded, "")
 }
 
 /// Says in one sentence why a step happens, or why it matters.
@@ -227,31 +340,38 @@ fn explanation(action: &Action) -> &'static str {
         Action::Truncated { .. } => "No majority had stored this, so no client was told of it, and it can be dropped.",
         Action::TradesStalled => "A leader answers a trade only when a majority has stored it.",
         Action::RouteLost => "The frontend holds the trades back, and checks the replicas from the highest id down.",
-        Action::RouteFound => "The frontend trusts the leader with the highest term, and sends its open trades there.",
+        Action::RouteFound { .. } => {
+            "The frontend checks the replicas from the highest id down, and trusts the leader with the highest term."
+        }
+        Action::QuorumLost => {
+            "Nothing commits, and nobody becomes a candidate: a follower first asks whether a majority would vote for it (pre-vote)."
+        }
+        Action::QuorumBack => "With the replica that has returned, a majority can vote and store entries again.",
+        Action::Resumed => "It continues where it was paused, and has missed all that happened since.",
+        Action::Installed { .. } => {
+            "The leader has compacted the missing entries away, so it sends its whole state instead."
+        }
+        Action::CaughtUp(CaughtUp { by_snapshot: true, .. }) => {
+            "After the snapshot, the replica needs only the entries that follow it."
+        }
+        Action::CaughtUp(CaughtUp { entries: 0, .. }) => "Its log already has all that the leader has committed.",
+        Action::CaughtUp(_) => "The leader finds the last entry that both logs share, and sends all that follow it.",
         Action::TradeAnswered => "A trade that is sent again has the same key, so it happens only once.",
     }
 }
 
-/// Describes in one sentence how many trades were retried, were recognized as duplicates, or timed out during an
-/// outage.
-fn counts(outage: &ObservedOutage) -> String {
-    if !outage.has_waited {
-        return "No trades were waiting.".into();
-    }
-    let retried = counted(outage.resent, "trade") + " retried";
-    format!("{retried}, {} prevented, {} timed out.", counted(outage.replayed, "duplicate"), outage.expired)
-}
-
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::events::{EventDetails, RaftEvent};
+
     use super::*;
     use crate::dashboard::{
         fixtures,
-        history::{Orders, failovers},
+        history::{catch_ups, failovers},
     };
 
     fn observed(outages: &[ObservedOutage]) -> Vec<ObservedFailover> {
-        failovers(&fixtures::after_a_crash(), outages, Orders { held: Some(510), agreed: Some(505) })
+        failovers(&fixtures::after_a_crash(), outages)
     }
 
     fn shown(failovers: Vec<ObservedFailover>) -> String {
@@ -274,7 +394,7 @@ mod tests {
         for step in &failover.steps {
             advance(&mut picture, step, &failover);
             let states = picture.replicas[..3].iter().map(|(_, node)| node.state.replace(", term", ""));
-            let arrows = picture.messages.iter().map(|Message { from, to, label }| format!("{from}>{to} {label}"));
+            let arrows = picture.messages.iter().map(|Message { from, to, kind }| format!("{from}>{to} {kind:?}"));
             let route = picture.route.map(|id| format!("trades>{id}"));
             moments.push(states.chain(arrows).chain(route).collect::<Vec<_>>().join(", "));
             assert_eq!(picture.replicas[3].1.look, Look::Unrecorded);
@@ -283,8 +403,8 @@ mod tests {
             "follower 7, follower 7, no answer, trades>3",
             "follower 7, follower 7, no answer",
             "follower 7, follower 7, has exited",
-            "follower 7, candidate 8, has exited, 2>1 vote for me?",
-            "follower 8, candidate 8, has exited, 1>2 yes",
+            "follower 7, candidate 8, has exited, 2>1 Request",
+            "follower 8, candidate 8, has exited, 1>2 Vote",
             "follower 8, leader 8, has exited",
             "follower 8, leader 8, has exited",
             "follower 8, leader 8, has exited, trades>2",
@@ -295,13 +415,30 @@ mod tests {
 
     #[test]
     fn only_observed_failovers_have_measurements() {
-        let html = shown(observed(&[]));
-        assert!(!html.contains("waited") && !html.contains("prevented") && !html.contains("lost:"), "{html}");
-        let html = shown(observed(&[fixtures::outage()]));
-        for text in ["Trades waited <strong>24 ms", "12 trades retried, 2 duplicates prevented", "Orders lost: 0."] {
-            assert!(html.contains(text), "{text}: {html}");
+        assert!(!shown(observed(&[])).contains("Trades waited"));
+        assert!(shown(observed(&[fixtures::outage()])).contains("Trades waited</dt><dd>24 ms"));
+        for has_waited in [true, false] {
+            let html = shown(observed(&[ObservedOutage { gap: None, has_waited, ..fixtures::outage() }]));
+            assert_eq!(html.contains("No trades were waiting"), !has_waited);
         }
-        let html = shown(observed(&[ObservedOutage { gap: None, expired: 3, ..fixtures::outage() }]));
-        assert!(html.contains("3 timed out") && !html.contains("No trades were waiting"), "{html}");
+    }
+
+    #[test]
+    fn the_return_of_a_follower_is_a_story_if_it_missed_entries_or_restored_the_quorum() {
+        let shown = |entries, of_leader: &[RaftEvent]| {
+            let mut view = fixtures::view();
+            let result = CaughtUp { leader: 3, by_snapshot: false, entries, index: 40, took_ms: 5 };
+            let events = [EventDetails::Started { starts: 2 }, EventDetails::CaughtUp(result)];
+            view.replicas[0].raft.as_mut().unwrap().events = events.map(|it| RaftEvent::new(50, 7, it)).into();
+            view.replicas[2].raft.as_mut().unwrap().events = of_leader.to_vec();
+            list(&View { catch_ups: catch_ups(&view.replicas), ..view }).into_string()
+        };
+        assert!(shown(0, &[]).contains("No failover yet"));
+        assert!(shown(9, &[]).contains("link entries"));
+        let html = shown(
+            0,
+            &[RaftEvent::new(10, 7, EventDetails::QuorumLost), RaftEvent::new(60, 7, EventDetails::QuorumBack)],
+        );
+        assert!(html.contains("leader, term 7, no quorum") && html.contains("pre-vote"), "{html}");
     }
 }

@@ -14,13 +14,15 @@ use crate::dashboard::{
     model::View,
 };
 
-/// Number of colours for terms in the style sheet.
-const TERM_COLOURS: u64 = 6;
+/// Number of shades for terms in the style sheet.
+const TERM_SHADES: u64 = 2;
+/// An index from here on is wider than its column, so only every other one is shown.
+const WIDE_INDEX_MIN: u64 = 10_000;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
 
 /// How a kind of cell looks, and what it means.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct Mark {
     class: &'static str,
     meaning: &'static str,
@@ -30,7 +32,9 @@ const COMMITTED: Mark = Mark { class: "committed", meaning: "committed" };
 const UNCOMMITTED: Mark = Mark { class: "uncommitted", meaning: "not known to be committed" };
 const CONFLICTING: Mark = Mark { class: "conflicting", meaning: "conflicts, and will be overwritten" };
 const UNKNOWN: Mark = Mark { class: "unknown", meaning: "unknown" };
-const PURGED: Mark = Mark { class: "purged", meaning: "replaced by a snapshot" };
+const PURGED: Mark = Mark { class: "purged", meaning: "compacted into a snapshot" };
+const OVERWRITTEN: Mark = Mark { class: "overwritten", meaning: "was overwritten" };
+const COMMIT_INDEX: Mark = Mark { class: "commit-index", meaning: "commit index" };
 
 /// One column of the table of logs.
 struct Column {
@@ -53,48 +57,70 @@ pub(super) fn lanes(view: &View) -> Markup {
     };
     let steps = view.failovers.first().map_or(&[][..], |newest| &newest.failover.steps);
     let columns: Vec<Column> = lanes.columns(pinned).into_iter().map(column).collect();
+    let mut drawn = Vec::new();
     html! {
         p {
-            "Each box is an entry, and shows its term. Select one to see its trades. "
-            @if let Some(index) = lanes.committed() {
-                strong { "Entries up to " (grouped(index)) " are committed" } ": a majority has stored them."
-            }
+            @if let Some(index) = lanes.committed() { "Committed up to entry " (grouped(index)) ". " }
+            (agreement(view))
         }
-        table.logs aria-label="The newest entries of each log, and those around the last failover" {
+        table.logs.sparse[lanes.last() >= WIDE_INDEX_MIN] aria-label="The newest entries of each log, and those around the last failover" {
             thead { tr {
                 th scope="col" { "index" }
                 @for Column { index, is_optional } in &columns {
-                    th.optional[*is_optional] scope="col" { @match index { Some(index) => (index), None => "…" } }
+                    th.optional[*is_optional] scope="col" { @match index { Some(index) => { span { (index) } } None => "…" } }
                 }
             } }
-            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns, steps)) } }
+            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns, steps, &mut drawn)) } }
         }
         ul.legend aria-label="States of entries" {
-            @for Mark { class, meaning } in [COMMITTED, UNCOMMITTED, CONFLICTING, UNKNOWN, PURGED] {
-                li { span class={ "sample " (class) } aria-hidden="true" { @if class == UNKNOWN.class { "?" } } (meaning) }
+            li { "Each entry shows its term." }
+            @for mark in [COMMITTED, UNCOMMITTED, CONFLICTING, OVERWRITTEN, UNKNOWN, PURGED, COMMIT_INDEX] {
+                @if drawn.contains(&mark) { li { span class={ "sample " (mark.class) } { } (mark.meaning) } }
             }
-            li.overwritten { span.sample.committed { } "was overwritten" }
-            li { span.sample.commit-index { } "last commit that this replica knows of" }
         }
     }
 }
 
-/// Renders the row of one replica: its name, its role and its entries. `steps` are those of the newest failover.
-fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step]) -> Markup {
+/// Says whether the replicas have the same orders, judging by their digests. Empty if there is nothing to compare.
+fn agreement(view: &View) -> Markup {
+    let digests: Vec<&String> = view.replicas.iter().filter_map(|replica| replica.digest.as_ref()).collect();
+    html! {
+        @if digests.windows(2).any(|pair| pair[0] != pair[1]) {
+            strong.bad { "Their orders differ; run 'bazaar check'." }
+        } @else if digests.len() > 1 && view.digest_number > 0 {
+            (digests.len()) " of " (view.replicas.len()) " replicas agree up to order " (grouped(view.digest_number)) "."
+        }
+    }
+}
+
+/// Renders the row of one replica: its name and its entries. `steps` are those of the newest failover. Adds the marks
+/// that it uses to `drawn`, for the legend.
+fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step], drawn: &mut Vec<Mark>) -> Markup {
     let replica = lane.replica;
     let was_overwritten = |index: u64| {
         let mut own = steps.iter().filter(|step| step.replica == replica.id);
-        own.any(|step| matches!(step.action, Action::Truncated { first, last } if (first..=last).contains(&index)))
+        lanes.cell(lane, index) != Cell::Purged
+            && own
+                .any(|step| matches!(step.action, Action::Truncated { first, last } if (first..=last).contains(&index)))
     };
     let committed = replica.current().and_then(|raft| raft.log.committed).map(|entry| entry.index);
     // The Tab key stops only once per row, at its newest entry.
     let mut indexes = columns.iter().filter_map(|column| column.index);
     let tab_stop = indexes.rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
+    for index in columns.iter().filter_map(|column| column.index) {
+        drawn.extend(mark(lanes.cell(lane, index)));
+        drawn.extend(was_overwritten(index).then_some(OVERWRITTEN));
+        drawn.extend((committed == Some(index)).then_some(COMMIT_INDEX));
+    }
     html! {
-        tr.lane.stale[!replica.is_current] data-replica=(replica.id) {
+        tr.lane.stale[!replica.is_current && !replica.is_empty()] data-replica=(replica.id) {
             th scope="row" {
-                "replica " (replica.id) " " small.role { (replica.role()) }
-                small { @if replica.is_current { "commit index " (or_dash(committed.map(grouped))) } @else { "as far as known" } }
+                "replica " (replica.id) " "
+                small {
+                    @if replica.is_empty() { "no data" }
+                    @else if replica.is_current { "commit index " (or_dash(committed.map(grouped))) }
+                    @else { "last known log" }
+                }
             }
             @for Column { index, is_optional } in columns {
                 td.optional[*is_optional].overwritten[index.is_some_and(was_overwritten)].commit-index[index.is_some() && *index == committed] {
@@ -105,18 +131,25 @@ fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step]) -
     }
 }
 
+fn mark(cell: Cell) -> Option<Mark> {
+    match cell {
+        Cell::Missing => None,
+        Cell::Unknown => Some(UNKNOWN),
+        Cell::Purged => Some(PURGED),
+        Cell::Entry { state: EntryState::Committed, .. } => Some(COMMITTED),
+        Cell::Entry { state: EntryState::Uncommitted | EntryState::Unknown, .. } => Some(UNCOMMITTED),
+        Cell::Entry { state: EntryState::Conflicting, .. } => Some(CONFLICTING),
+    }
+}
+
 /// Renders one log entry as a box. If the replica can be asked for the entry, the box links to its page.
 fn cell(lane: &Lane<'_>, index: u64, cell: Cell, tab_stop: Option<u64>) -> Markup {
-    let (term, Mark { class, meaning }) = match cell {
-        Cell::Missing => return html! {},
-        Cell::Unknown => return html! { span.cell.unknown role="img" aria-label=(UNKNOWN.meaning) { "?" } },
-        Cell::Purged => return html! { span.cell.purged role="img" aria-label=(PURGED.meaning) { } },
-        Cell::Entry { term, state: EntryState::Committed } => (term, COMMITTED),
-        Cell::Entry { term, state: EntryState::Uncommitted | EntryState::Unknown } => (term, UNCOMMITTED),
-        Cell::Entry { term, state: EntryState::Conflicting } => (term, CONFLICTING),
+    let Some(Mark { class, meaning }) = mark(cell) else { return html! {} };
+    let Cell::Entry { term, .. } = cell else {
+        return html! { span class={ "cell " (class) } role="img" aria-label=(meaning) { @if cell == Cell::Unknown { "?" } } };
     };
     let label = format!("entry {index}, term {term}, {meaning}");
-    let class = format!("cell t{} {class}", term % TERM_COLOURS);
+    let class = format!("cell t{} {class}", term % TERM_SHADES);
     html! {
         @if lane.replica.is_current {
             a href={ "/ui/log/" (lane.replica.id) "/" (index) } class=(class) tabindex=(if tab_stop == Some(index) { "0" } else { "-1" })
@@ -209,10 +242,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::dashboard::{
-        fixtures,
-        history::{Orders, failovers},
-    };
+    use crate::dashboard::{fixtures, history::failovers};
 
     #[test]
     fn every_lane_has_one_tab_stop_and_a_label_for_each_entry() {
@@ -224,10 +254,29 @@ mod tests {
     }
 
     #[test]
+    fn the_legend_explains_only_what_is_drawn() {
+        let mut view = fixtures::view();
+        assert_eq!(lanes(&view).into_string().matches("sample ").count(), 2);
+        view.replicas[2].raft.as_mut().unwrap().log.last = Some(41);
+        assert!(lanes(&view).into_string().contains("sample uncommitted"));
+    }
+
+    #[test]
+    fn only_replicas_with_a_digest_can_agree() {
+        let mut view = fixtures::view();
+        view.replicas[0].digest = None;
+        assert_eq!(agreement(&view).into_string(), "2 of 3 replicas agree up to order 38.");
+        view.replicas[1].digest = Some("other".into());
+        assert!(agreement(&view).into_string().contains("orders differ"));
+        view.replicas[1].digest = None;
+        assert_eq!(agreement(&view).into_string(), "");
+    }
+
+    #[test]
     fn only_the_election_of_a_failover_stands_out_among_the_events() {
         let mut view = fixtures::view();
         assert!(!events(&view).into_string().contains("notable"));
-        view.failovers = failovers(&fixtures::after_a_crash(), &[], Orders { held: None, agreed: None });
+        view.failovers = failovers(&fixtures::after_a_crash(), &[]);
         view.events.push((2, RaftEvent::new(9_000, 8, EventDetails::Elected)));
         view.events.push((3, RaftEvent::new(9_900, 8, EventDetails::Truncated { first: 4, last: 4 })));
         assert_eq!(events(&view).into_string().matches("notable").count(), 2);

@@ -4,7 +4,7 @@
 //! each of them has a function in one of the files beside this one. These functions do no I/O and read no clock, so a
 //! piece whose data is unchanged gets the same HTML and is not sent again.
 //!
-//! For example, `replicas::table` renders the part `replicas`, which the browser puts into the element `part-replicas`.
+//! For example, `log::lanes` renders the part `log`, which the browser puts into the element `part-log`.
 //! To add a part, list it in both `parts` and `page`.
 
 mod charts;
@@ -13,7 +13,7 @@ mod failovers;
 mod log;
 mod market;
 mod picture;
-mod replicas;
+mod ring;
 mod text;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -33,7 +33,6 @@ pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)
         ("events", log::events(view)),
         ("cluster", cluster::diagram(view, verbs)),
         ("failovers", failovers::list(view)),
-        ("replicas", replicas::table(view)),
         ("traffic", charts::traffic(view)),
     ];
     parts.map(|(name, markup)| (name, markup.into_string())).into()
@@ -51,32 +50,38 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
         header {
             h1 { "Stock bazaar" }
             nav #views aria-label="Views" hidden { a href="#/cluster" { "Cluster" } a href="#/market" { "Market" } }
+            (part("state"))
             p #signed-in hidden { span #sender { } " " button #sign-out type="button" { "Sign out" } }
         }
         div #disconnected role="alert" hidden { }
         (sign_in_form())
         noscript { p { "Trading and signing in need JavaScript." } }
         main #main hidden[parts.is_none()] {
-            (part("state"))
             (market::view())
             div #cluster-view {
                 (section("cluster", "Processes", &html! {
-                    @if is_playground { (trade_switch()) }
+                    @if is_playground { (controls()) }
                     (picture::arrow_heads())
                     (part("cluster"))
                     div #replay hidden { p.badge { } div { } }
                     p #replay-caption role="status" { }
                     @if is_playground { (playground()) }
                 }))
-                (section("failovers", "Failover", &html! { (replay_controls()) (part("failovers")) }))
-                (section("log", "Logs", &html! {
-                    div.tools { button #hold type="button" aria-pressed="false" { "Hold still" } }
+                (section("failovers", "Recovery", &html! {
+                    (replay_controls())
+                    (part("failovers"))
+                    @if is_playground { (experiments()) }
+                }))
+                (section("log", "Raft logs", &html! {
+                    div.tools {
+                        @if is_playground { button.local type="button" data-verb="compact" { "Compact logs" } }
+                        button #hold type="button" aria-pressed="false" { "Hold still" }
+                    }
                     (part("log"))
                     div #entry aria-live="polite" { }
                 }))
                 // Screen readers announce new events.
-                (section("events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
-                (section("replicas", "Replicas", &part("replicas")))
+                (section("raft-events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
                 (section("traffic", "Traffic", &part("traffic")))
             }
         }
@@ -134,22 +139,36 @@ fn sign_in_form() -> Markup {
 /// Renders the buttons with which a person steps through a failover.
 fn replay_controls() -> Markup {
     html! {
-        div.tools #replay-controls role="group" aria-label="Replay" {
+        div.tools #replay-controls role="group" aria-label="Replay" hidden {
+            button #replay-end type="button" aria-keyshortcuts="Escape" { "Live" }
             button #replay-back type="button" aria-keyshortcuts="ArrowLeft" { "Back" }
             button #replay-next type="button" aria-keyshortcuts="ArrowRight" { "Next" }
-            button #replay-play.primary type="button" { "Replay" }
-            button #replay-end type="button" aria-keyshortcuts="Escape" { "Live" }
+            button #replay-play type="button" { "Replay" }
         }
     }
 }
 
-/// Renders the switch that makes the page trade, so that a fault has something to interrupt.
-fn trade_switch() -> Markup {
+/// Renders the row that the script fills with the buttons of the selected process. The switch makes the page trade, so
+/// that a fault has something to interrupt.
+fn controls() -> Markup {
     html! {
-        div.tools.controls-hint {
+        div.tools.local {
+            div #controls role="group" aria-label="Selected process" { }
             span.note #slow-trades-result { }
-            label { input #slow-trades type="checkbox" role="switch" autocomplete="off"; " Trade slowly" }
+            label { input #slow-trades type="checkbox" role="switch" autocomplete="off"; "Trade slowly" }
         }
+    }
+}
+
+/// Renders suggestions for a new cluster. The script folds them once there is something to replay.
+fn experiments() -> Markup {
+    html! {
+        details.local #experiments open { summary { "Things to try" } ol {
+            li { strong { "Elect a new leader" } "Turn on " b { "Trade slowly" } ", and press " b { "Kill" } " on the leader." }
+            li { strong { "Catch up by log replay" } "Press " b { "Restart" } ". The replica gets the entries that it has missed." }
+            li { strong { "Catch up by snapshot" } "Kill a replica, press " b { "Compact logs" } ", and restart the replica." }
+            li { strong { "Overwrite an entry" } b { "Isolate" } " the leader during trading, and then press " b { "Heal" } "." }
+        } }
     }
 }
 
@@ -157,8 +176,8 @@ fn trade_switch() -> Markup {
 fn playground() -> Markup {
     html! {
         p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
-        p.note.controls-hint #playground-result role="status" {
-            "Kill the leader to see an election. To see an entry overwritten: trade slowly, isolate the leader, and heal it."
+        p.note.local #playground-result role="status" {
+            "Kill the leader to see an election, or select another process in the diagram."
         }
     }
 }
@@ -180,7 +199,7 @@ mod tests {
         for (name, _) in parts(&fixtures::view(), &|_| &[]) {
             assert!(page.contains(&format!("<div id=\"part-{name}\"><")), "{name}");
         }
-        assert!(page.contains("Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica"));
+        assert!(page.contains("replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica"));
         assert!(!page.contains("style=") && !page.contains("<style") && !page.contains("onclick"));
         assert_eq!(page.matches("<script").count(), 1);
     }
@@ -189,8 +208,9 @@ mod tests {
     fn texts_from_processes_are_escaped() {
         let mut view = fixtures::view();
         view.condition.sentence = "<img src=x>".into();
+        view.warnings.insert("<img src=y>".into());
         view.events[0].1.what = "<script>alert(1)</script>".into();
         let page = rendered(&view);
-        assert!(!page.contains("<img") && !page.contains("<script>alert"));
+        assert!(page.contains("&lt;img src=y") && !page.contains("<img") && !page.contains("<script>alert"));
     }
 }

@@ -1,13 +1,17 @@
 //! Draws the processes and the messages between them. The live view and each step of a replay are such a picture.
 
-use bazaar_protocol::ReplicaId;
+use std::{collections::BTreeSet, fmt::Debug};
+
+use bazaar_protocol::{ReplicaId, status::events::HealthCheck};
 use maud::{Markup, html};
 
+use super::ring::{self, Point, Ring};
 use crate::dashboard::control::Verb;
 
-/// Horizontal centres of these processes, in percent of the picture's width. The replicas have equal columns.
-const FRONTEND_X: i32 = 20;
-const CATALOG_X: i32 = 80;
+/// With more replicas, lines cross inside the ring and leave no room for labels. A legend then explains them.
+const LABELLED_REPLICAS_MAX: usize = 3;
+/// The distance between the lines of a node's text.
+const LINE_HEIGHT_EM: f64 = 1.2;
 
 /// The cluster at one moment.
 #[derive(Debug, Clone)]
@@ -21,32 +25,37 @@ pub(super) struct Picture {
     /// The replica that sends the changed stocks to the catalog.
     pub(super) publisher: Option<ReplicaId>,
     pub(super) messages: Vec<Message>,
+    /// What the frontend has just learned of each replica, highest id first.
+    pub(super) checks: Vec<HealthCheck>,
 }
 
-/// The box of a process.
+/// The node of a process.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) look: Look,
-    /// Such as `follower, term 7`.
+    /// Such as `follower, term 7`. Each comma begins a new line.
     pub(super) state: String,
     /// Whether the replica is cut off from the others.
     pub(super) is_cut: bool,
+    /// Whether the replica cannot reach a majority. It then looks as if waiting, whatever its role.
+    pub(super) lacks_quorum: bool,
     /// The buttons.
     pub(super) verbs: Vec<Verb>,
 }
 
 impl Node {
-    /// A box without buttons.
+    /// A node without buttons.
     pub(super) fn new(look: Look, state: impl Into<String>) -> Self {
-        Self { look, state: state.into(), is_cut: false, verbs: Vec::new() }
+        Self { look, state: state.into(), is_cut: false, lacks_quorum: false, verbs: Vec::new() }
     }
 }
 
-/// The style of a box. In lower case, this is its CSS class.
+/// The style of a node. In lower case, this is its CSS class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Look {
     Leader,
     Follower,
+    Candidate,
     /// The frontend or the catalog, if it is ready.
     Up,
     /// The process runs, but cannot do its work at the moment.
@@ -62,95 +71,159 @@ pub(super) enum Look {
 pub(super) struct Message {
     pub(super) from: ReplicaId,
     pub(super) to: ReplicaId,
-    pub(super) label: &'static str,
+    pub(super) kind: Kind,
+}
+
+/// What the line between two replicas shows. In lower case, this is its CSS class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Idle,
+    Cut,
+    Heartbeats,
+    Entries,
+    Snapshot,
+    Transfer,
+    Request,
+    Vote,
+    Refusal,
+}
+
+impl Kind {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Idle => "",
+            Self::Cut => "cut off",
+            Self::Heartbeats => "AppendEntries",
+            Self::Entries => "log entries",
+            Self::Snapshot => "InstallSnapshot",
+            Self::Transfer => "take over",
+            Self::Request => "RequestVote",
+            Self::Vote => "vote granted",
+            Self::Refusal => "vote refused",
+        }
+    }
 }
 
 impl Picture {
-    /// The box of a replica; `None` if the picture lacks it.
+    /// The node of a replica; `None` if the picture lacks it.
     pub(super) fn node(&mut self, replica: ReplicaId) -> Option<&mut Node> {
         self.replicas.iter_mut().find(|(id, _)| *id == replica).map(|(_, node)| node)
     }
 
-    /// The centre of a replica's column, in percent of the width.
-    fn x_of(&self, replica: ReplicaId) -> Option<i32> {
-        let place = self.replicas.iter().position(|(id, _)| *id == replica)? as i32;
-        Some(50 * (2 * place + 1) / self.replicas.len() as i32)
+    /// Returns exactly one line for each pair of replicas, as the places of its sender and its receiver.
+    fn lines(&self) -> Vec<(usize, usize, Kind)> {
+        let mut lines = Vec::new();
+        for (place, (id, node)) in self.replicas.iter().enumerate() {
+            for (other_place, (other_id, other)) in self.replicas[..place].iter().enumerate() {
+                let sent = |from, to| self.messages.iter().find(|message| (message.from, message.to) == (from, to));
+                lines.push(match (sent(*id, *other_id), sent(*other_id, *id)) {
+                    (Some(message), _) => (place, other_place, message.kind),
+                    (_, Some(message)) => (other_place, place, message.kind),
+                    _ if node.is_cut || other.is_cut => (place, other_place, Kind::Cut),
+                    _ => (place, other_place, Kind::Idle),
+                });
+            }
+        }
+        // Idle lines are drawn first, so that they lie beneath the others.
+        lines.sort_by_key(|(.., kind)| *kind);
+        lines
     }
 
-    /// Renders the picture. Its arrows are drawn only in the areas between the boxes, so that they cross no text.
+    /// Renders the picture as SVG, with its legend below.
     pub(super) fn render(&self) -> Markup {
-        let is_asked = self.frontend.look != Look::Unrecorded && self.catalog.look == Look::Up;
+        let ring = Ring::new(self.replicas.len());
+        let place_of = |replica| self.replicas.iter().position(|(id, _)| Some(*id) == replica);
+        let lines = self.lines();
+        let has_labels = self.replicas.len() <= LABELLED_REPLICAS_MAX;
+        let legend: BTreeSet<Kind> =
+            lines.iter().map(|(.., kind)| *kind).filter(|kind| !has_labels && *kind != Kind::Idle).collect();
         html! {
             div.diagram {
-                div.servers {
-                    (process("frontend", "frontend", &self.frontend))
-                    svg aria-hidden="true" { @if is_asked { (arrow("plain", (0, 60), (100, 60))) text x="50%" y="45%" { "lookups" } } }
-                    (process("catalog", "catalog", &self.catalog))
+                svg viewBox={ "0 0 " (ring::WIDTH) " " (ring::HEIGHT) } role="group" aria-label="Diagram" {
+                    g aria-hidden="true" {
+                        @for &(from, to, kind) in &lines {
+                            @let label = (has_labels && kind != Kind::Idle).then(|| (kind.label(), ring.beside(from, to)));
+                            (link(&class(kind), &ring.chord(from, to), label))
+                        }
+                        @if let Some(place) = place_of(self.route) {
+                            @let (points, label) = ring.trades(place);
+                            (link("trades", &points, Some(("trades", label))))
+                        }
+                        @if let Some(place) = place_of(self.publisher) {
+                            @let (points, label) = ring.stocks(place);
+                            (link("stocks", &points, Some(("stocks", label))))
+                        }
+                    }
+                    (process("frontend", &self.frontend, ring::FRONTEND, None))
+                    @for (place, (id, node)) in self.replicas.iter().enumerate() {
+                        (process(&id.to_string(), node, ring.centre(place), Some(ring.node_radius)))
+                    }
+                    (process("catalog", &self.catalog, ring::CATALOG, None))
                 }
-                svg.above aria-hidden="true" {
-                    @if let Some(x) = self.route.and_then(|id| self.x_of(id)) {
-                        (arrow("trades", (FRONTEND_X, 0), (x - 3, 96)))
-                        text.trades x={ (FRONTEND_X - 9) "%" } y="45%" { "trades" }
-                    }
-                    @if let Some(x) = self.publisher.and_then(|id| self.x_of(id)) {
-                        (arrow("plain", (x + 3, 100), (CATALOG_X, 4)))
-                        text x={ (CATALOG_X + 11) "%" } y="45%" { "stocks" }
-                    }
-                }
-                div.replicas { @for (id, node) in &self.replicas { (process(&id.to_string(), &format!("replica {id}"), node)) } }
-                svg.below aria-hidden="true" {
-                    @for message in &self.messages { (self.message(message)) }
-                    @for x in self.replicas.iter().filter(|(_, node)| node.is_cut).filter_map(|(id, _)| self.x_of(*id)) {
-                        text.cut x={ (x) "%" } y="38%" { "✕ cut off" }
-                    }
+                div.legend {
+                    @for kind in legend { span { span class={ "stroke " (class(kind)) } { } (kind.label()) } }
+                    @if !self.checks.is_empty() { span { "Health checks:" } }
+                    @for check in &self.checks { span class={ "check " (class(check.result)) } { (HealthCheck::describe(&[*check])) } }
                 }
             }
         }
     }
-
-    /// Draws an arrow below the replicas, with its label at the receiver.
-    fn message(&self, message: &Message) -> Markup {
-        let Some((from, to)) = self.x_of(message.from).zip(self.x_of(message.to)) else { return html! {} };
-        html! {
-            line x1={ (from) "%" } y1="0%" x2={ (from) "%" } y2="55%" { }
-            line x1={ (from) "%" } y1="55%" x2={ (to) "%" } y2="55%" { }
-            (arrow("plain", (to, 55), (to, 4)))
-            text x={ (to) "%" } y="92%" { (message.label) }
-        }
-    }
 }
 
-/// Defines the arrowheads to which the lines of all pictures refer.
+/// The CSS class for a variant of an enum.
+fn class(variant: impl Debug) -> String {
+    format!("{variant:?}").to_lowercase()
+}
+
+/// Defines the arrowheads that the style sheet puts on the lines of all pictures.
 pub(super) fn arrow_heads() -> Markup {
     html! {
         svg.heads aria-hidden="true" { defs {
-            @for id in ["head-plain", "head-trades"] {
-                marker id=(id) viewBox="0 0 8 8" refX="7" refY="4" markerWidth="9" markerHeight="9" markerUnits="userSpaceOnUse" orient="auto" {
-                    path d="M0 0 L8 4 L0 8 z" { }
+            @for (id, size) in [("head-plain", 10), ("head-accent", 11), ("head-large", 18)] {
+                marker id=(id) viewBox="0 0 8 8" refX="5.5" refY="4" markerWidth=(size) markerHeight=(size) markerUnits="userSpaceOnUse" orient="auto" {
+                    path d="M0 0.5 L8 4 L0 7.5 z" { }
                 }
             }
         } }
     }
 }
 
-/// Draws an arrow of the class `plain` or `trades`. The positions are in percent of the width and the height.
-fn arrow(class: &str, (x1, y1): (i32, i32), (x2, y2): (i32, i32)) -> Markup {
+/// Draws a line through `points`.
+fn link(class: &str, points: &[Point], label: Option<(&str, ring::Label)>) -> Markup {
     html! {
-        line class=(class) x1={ (x1) "%" } y1={ (y1) "%" } x2={ (x2) "%" } y2={ (y2) "%" } marker-end={ "url(#head-" (class) ")" } { }
+        g class={ "link " (class) } {
+            path d=(ring::path(points)) { }
+            @if let Some((text, ring::Label { at, anchor })) = label {
+                text x=(at.x.round()) y=(at.y.round()) text-anchor=(anchor) { (text) }
+            }
+        }
     }
 }
 
-/// Renders the box of one process. `key` is its name for `bazaar cluster`, and `name` that for people.
-fn process(key: &str, name: &str, node: &Node) -> Markup {
+/// Draws a replica as a circle with this `radius`, or another process as a box. `key` is its name for `bazaar cluster`.
+/// A process with commands can be selected, and the script then offers them as buttons.
+fn process(key: &str, node: &Node, at: Point, radius: Option<f64>) -> Markup {
+    let prefix = if radius.is_some() { "replica " } else { "" };
+    let (look, remark) = if node.lacks_quorum { (Look::Waiting, "no quorum") } else { (node.look, "") };
+    let lines: Vec<&str> = node.state.split(", ").chain([remark]).filter(|line| !line.is_empty()).collect();
+    let verbs: Vec<&str> = node.verbs.iter().map(|verb| verb.as_str()).collect();
+    let is_button = !verbs.is_empty();
+    let shape = |class: &str, margin: f64| {
+        let (x, y) = (ring::BOX_HALF.x + margin, ring::BOX_HALF.y + margin);
+        html! {
+            @if let Some(radius) = radius { circle class=(class) r=(radius + margin) { } }
+            @else { rect class=(class) x=(-x) y=(-y) width=(2.0 * x) height=(2.0 * y) rx=(10.0 + margin) { } }
+        }
+    };
     html! {
-        div class={ "node " (format!("{:?}", node.look).to_lowercase()) @if node.is_cut { " isolated" } } data-node=(key) {
-            strong { (name) } " " span { (node.state) }
-            @if !node.verbs.is_empty() {
-                div.controls {
-                    @for verb in node.verbs.iter().map(|verb| verb.as_str()) {
-                        button type="button" data-key=(verb) data-verb=(verb) data-process=(key) aria-label={ (verb) " " (name) } { (verb) }
-                    }
-                }
+        g class={ "node " (class(look)) @if node.is_cut { " isolated" } } data-node=(key) data-key={ "node-" (key) }
+            data-verbs=[is_button.then(|| verbs.join(" "))] tabindex=[is_button.then_some(0)] role=(if is_button { "button" } else { "img" })
+            aria-label={ (prefix) (key) @for line in &lines { ", " (line) } @if node.is_cut { ", cut off" } } transform={ "translate(" (at) ")" } {
+            @if is_button { (shape("halo", 4.0)) }
+            (shape("shape", 0.0))
+            text y=(format!("{:.1}em", 0.35 - LINE_HEIGHT_EM * lines.len() as f64 / 2.0)) {
+                tspan.name { tspan.prefix { (prefix) } (key) }
+                @for line in &lines { " " tspan x="0" dy={ (LINE_HEIGHT_EM) "em" } { (line) } }
             }
         }
     }

@@ -1,17 +1,10 @@
 //! Formats numbers and times.
 
-use std::time::Duration;
-
 /// Formats milliseconds since 1970 as the time of day in UTC, such as `14:03:22.117`.
 pub(super) fn clock(unix_ms: f64) -> String {
     let ms = unix_ms.max(0.0) as u64;
     let seconds = ms / 1_000;
     format!("{:02}:{:02}:{:02}.{:03}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60, ms % 1_000)
-}
-
-/// Formats a duration in milliseconds, such as `9.1 ms`.
-pub(super) fn millis(span: Duration) -> String {
-    ms(span.as_secs_f64() * 1_000.0)
 }
 
 /// Formats milliseconds, with more decimals for small values: `0.42 ms`, `9.1 ms`, `212 ms`.

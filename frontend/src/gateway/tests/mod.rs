@@ -1,6 +1,5 @@
 //! Tests of the state machine, which simulate the replicas and the clock.
 
-mod counts;
 mod deadlines;
 mod sending;
 mod sizes;

@@ -144,3 +144,16 @@ fn an_answer_that_does_not_match_the_call_is_a_failure() {
     harness.run_to(20);
     assert_eq!(harness.keys(0), ["a"]);
 }
+
+#[test]
+fn a_retried_trade_has_been_waiting_since_it_first_arrived() {
+    let mut harness = Harness::with_leader();
+    harness.run_to(40);
+    harness.trade("a");
+    harness.run_to(45);
+    harness.call_fails(CallError::Broken("reset".into()));
+    assert_eq!(harness.machine.waiting_since(), Some(MonotonicTime::from_millis(40)));
+    harness.finds_leader(2, 6);
+    harness.call_succeeds();
+    assert_eq!(harness.machine.waiting_since(), None);
+}
