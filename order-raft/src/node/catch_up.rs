@@ -21,9 +21,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Records an event which means that this replica may be missing entries, and starts to observe its catch-up.
-    pub(super) fn note_absence(&self, event: EventDetails) {
+    pub(super) fn note_absence(&self, term: u64, event: EventDetails) {
         let bounds = self.log.bounds();
-        self.events.note(self.status().term, event);
+        self.events.note(term, event);
         if since_absence(&self.events.all()).len() == 1 {
             self.absent_after.send_replace(bounds.last.or(bounds.purged).map_or(0, |entry| entry.index));
         }
@@ -97,11 +97,11 @@ pub(super) async fn note_signals(node: &Node) {
     let Ok(mut resumed) = isolation::resumptions() else { return };
     loop {
         tokio::select! {
-            Some(()) = resumed.recv() => node.note_absence(EventDetails::Resumed),
+            Some(()) = resumed.recv() => node.note_absence(node.status().term, EventDetails::Resumed),
             Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
                 node.events.note(node.status().term, EventDetails::Isolated);
             } else {
-                node.note_absence(EventDetails::Healed);
+                node.note_absence(node.status().term, EventDetails::Healed);
             },
             else => return,
         }

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
 use bazaar_server::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, RaftLogReader, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
@@ -77,6 +77,8 @@ pub(crate) async fn start(
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     let raft_id = identity.raft_id();
     let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
+    // Raft's metrics show term 0 until its task has run for the first time.
+    let stored_term = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let events = Arc::new(Events::open(data));
     let noted = Arc::clone(&events);
     let on_event: OnEvent = Arc::new(move |term, event| noted.note(term, event));
@@ -126,7 +128,7 @@ pub(crate) async fn start(
         witnesses: Witnesses::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
-    node.note_absence(EventDetails::Started { starts: identity.starts });
+    node.note_absence(stored_term, EventDetails::Started { starts: identity.starts });
     let granter = Arc::clone(&node);
     let leader = Arc::clone(&node);
     let publish = PublishTask {

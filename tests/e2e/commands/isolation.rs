@@ -188,6 +188,7 @@ async fn every_return_names_the_replayed_entries_or_the_installed_snapshot() -> 
             };
             let told = if undo == "heal" { cluster.succeeds(&[undo])? } else { cluster.succeeds(&[undo, &name])? };
             ensure!(told.contains(&expected) && told.contains("by snapshot") == compacts, "not {expected}:\n{told}");
+            ensure!(!told.contains("learned of term"), "the term has not changed:\n{told}");
         }
     }
     // Every log is empty now, so the orders must come from the snapshots.
