@@ -218,12 +218,6 @@ impl Collector {
         )
         .await;
         if let Ok(mut raft) = raft {
-            // A starting replica records term 0, because it has not read its term yet. It is still in its last one.
-            for next in 1..raft.events.len() {
-                if raft.events[next].term == 0 {
-                    raft.events[next].term = raft.events[next - 1].term;
-                }
-            }
             // Keep only the newest events.
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
