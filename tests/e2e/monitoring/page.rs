@@ -463,8 +463,21 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     page.set_appearance(README_WIDTH, "light").await?;
     playground.start_trading().await?;
     playground.film(1, 5).await?;
-    playground.press("kill").await?;
-    playground.film(2, 8).await?;
+    // The failover is faster than the page's slow trades, so only a continuous load is sure to be interrupted.
+    let load = async {
+        for number in 0_u64..100_000 {
+            playground.local.prepared.trade(&format!("load-{number}"), "GameStart", "buy", 1).await?;
+        }
+        anyhow::Ok(())
+    };
+    let kill = async {
+        playground.press("kill").await?;
+        playground.film(2, 8).await
+    };
+    tokio::select! {
+        result = load => result?,
+        result = kill => result?,
+    }
     page.wait_for_text(SELECTED, "down").await?;
     page.wait_for("the rest of its log is unknown", "!!document.querySelector('.lane.stale .unknown')").await?;
     playground.offers("restart").await?;
