@@ -117,7 +117,10 @@ impl Collector {
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, frontend, at_catalog) =
             join4(healths, self.catalog(), self.frontend(), at_catalog).await;
-        let voters = healths.iter().filter_map(|(_, health)| health.as_ref().ok()).filter(|health| votes(health));
+        let responses = || healths.iter().filter_map(|(_, health)| health.as_ref().ok());
+        // A removed replica may still count itself as a voter.
+        let members = responses().max_by_key(|health| health.applied).map_or(&[][..], |health| &health.voters);
+        let voters = responses().filter(|health| votes(health) && members.iter().any(|voter| voter.id == health.id));
         // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
         // Under load, a log grows between two responses. The leader is asked last, so that no follower seems to be ahead.
@@ -133,7 +136,7 @@ impl Collector {
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
         let failovers = history::failovers(&replicas, &self.outages());
-        let catch_ups = history::catch_ups(&replicas);
+        let catch_ups = history::catch_ups(&replicas, &failovers);
         let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
         // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =

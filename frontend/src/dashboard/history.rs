@@ -84,28 +84,35 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     // The leader records when it was found, and the clock of its machine can be ahead.
     let found = failover.time_of(|action| matches!(action, Action::RouteFound { .. }));
     let found = found.or(failover.ready()).unwrap_or(failover.elected);
+    // A trade that was already in flight is delayed only from the cut on.
+    let cut = failover.time_of(|action| *action == Action::Isolated).unwrap_or_default();
     let mut add = |at: Option<UnixMs>, replica, action| {
         if let Some(at) = at {
             failover.add(Step { at, replica, action });
         }
     };
     // Trades that arrive after the frontend has given up on the old leader were never sent there.
-    add(outage.gap.map(|(begin, _)| begin).filter(|begin| *begin < outage.noticed), outage.lost, Action::TradesStalled);
+    add(
+        outage.gap.map(|(begin, _)| begin.max(cut)).filter(|begin| *begin < outage.noticed),
+        outage.lost,
+        Action::TradesStalled,
+    );
     // The frontend may give up on the old leader only because it has found the new one. That is one step.
     add(Some(outage.noticed).filter(|at| Some(*at) != outage.found), outage.lost, Action::RouteLost);
     add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAnswered);
 }
 
-/// Returns the last catch-ups that no failover contains, newest first. A return that changed nothing is left out, and so
-/// is the first start of a replica.
-pub(crate) fn catch_ups(replicas: &[ReplicaState]) -> Vec<CatchUp> {
+/// Returns the last catch-ups that none of the `failovers` contains, newest first. A return that changed nothing is left
+/// out, and so is the first start of a replica.
+pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover]) -> Vec<CatchUp> {
     let matters = |step: &Step| match step.action {
         Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
         Action::QuorumBack => true,
         _ => false,
     };
     let mut all = CatchUp::all(&history(replicas));
-    all.retain(|it| it.old_term > 0 && !it.follows_failover() && it.steps.iter().any(matters));
+    let is_shown = |it: &CatchUp| it.follows_failover() && failovers.iter().any(|shown| shown.failover.term == it.term);
+    all.retain(|it| it.old_term > 0 && !is_shown(it) && it.steps.iter().any(matters));
     all.sort_by_key(|it| std::cmp::Reverse(it.steps.last().map(|step| step.at as u64)));
     all.truncate(STORIES_MAX);
     all

@@ -1,7 +1,7 @@
 //! Records how this replica catches up after an absence: by log replay or by snapshot.
 //!
 //! Raft does the catching up, and has no moment at which it is finished. This task only observes. When the replica
-//! returns, it notes where the log ends, asks the leader for its commit index, and waits until that entry is applied.
+//! returns, it notes where the log ends, asks the leader for its last index, and waits until that entry is applied.
 //! The commit index in a heartbeat would not do: after a pause or a cut, the first heartbeats to arrive are old ones.
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ impl Node {
 
 /// The events of the unfinished catch-up, if any. It starts over at each return, but not if the quorum is lost again.
 fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
-    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp(_))).next().unwrap_or_default();
+    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp { .. })).next().unwrap_or_default();
     let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
     &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
 }
@@ -45,20 +45,20 @@ pub(super) async fn record(node: &Node) {
         tokio::select! {
             biased;
             _ = absences.changed() => continue,
-            result = observe(node, log_end) => node.events.note(node.status().term, EventDetails::CaughtUp(result)),
+            result = observe(node, log_end) => node.events.note(node.status().term, EventDetails::CaughtUp { result }),
         }
         // The node keeps the sender alive.
         let _ = absences.changed().await;
     }
 }
 
-/// Waits until this replica, whose log ended at `log_end`, has applied all that a working leader has committed.
+/// Waits until this replica, whose log ended at `log_end`, has applied the log of a working leader.
 async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
     let mut metrics = node.raft.metrics();
     let mut began = Instant::now();
     let mut pause = RETRY_PAUSE_MIN;
     let leader = loop {
-        if node.catch_up().await.is_ok()
+        if node.catch_up_with_log().await.is_ok()
             && let Some(leader) = node.status().leader
         {
             break leader;

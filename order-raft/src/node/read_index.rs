@@ -22,6 +22,8 @@ use super::{Node, READ_TIMEOUT};
 pub(crate) struct ReadIndex {
     cluster_id: String,
     index: u64,
+    /// The index of the leader's last entry, which may not be committed yet.
+    last: u64,
 }
 
 impl Node {
@@ -92,7 +94,11 @@ impl Node {
         // 8), which `admit` checks. A read changes nothing, so its error has no outcome.
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         match timeout(READ_TIMEOUT, self.confirm_leadership(status.term)).await {
-            Ok(Some(index)) => Ok(ReadIndex { cluster_id: self.cluster_id.clone(), index }),
+            Ok(Some(index)) => Ok(ReadIndex {
+                cluster_id: self.cluster_id.clone(),
+                index,
+                last: status.last_log_index.unwrap_or(index),
+            }),
             _ => {
                 Err(ApiError::new(ErrorKind::NoQuorum, "no quorum confirmed that this replica still leads; try again"))
             }
@@ -105,11 +111,17 @@ impl Node {
     /// # Errors
     /// As [`Self::read_index`]; `overloaded` if this replica does not catch up within [`READ_TIMEOUT`].
     pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
-        let ReadIndex { index, .. } = if self.status().role == Role::Leader {
-            self.read_index().await?
-        } else {
-            self.read_index_of_leader().await?
-        };
+        self.catch_up_to(|leader| leader.index).await
+    }
+
+    /// Like [`Self::catch_up`], but also waits for the entries that the leader has not committed yet.
+    pub(super) async fn catch_up_with_log(&self) -> Result<(), ApiError> {
+        self.catch_up_to(|leader| leader.last).await
+    }
+
+    async fn catch_up_to(&self, target: fn(ReadIndex) -> u64) -> Result<(), ApiError> {
+        let leads = self.status().role == Role::Leader;
+        let index = target(if leads { self.read_index().await? } else { self.read_index_of_leader().await? });
         timeout(READ_TIMEOUT, self.wait_applied(index)).await.map_err(|_| {
             let applied = self.state.applied_index();
             let text = format!("this replica is behind, at log index {applied} of {index}; use another replica");

@@ -53,7 +53,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "voted for replica",
         "isolated replica-",
         "conflicting",
-        "from its log; the leader overwrites",
+        "removed uncommitted entr",
         "confirms that it leads term",
         "by replaying entries",
         "installed a snapshot up to entry",
@@ -67,6 +67,9 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     ] {
         ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
     }
+    // The follower that restores the quorum has missed the entry that was waiting for it.
+    let restored = progress.split("No majority has this entry").nth(1).unwrap_or_default();
+    ensure!(restored.contains("was elected") || !restored.contains("missed no entries"), "{restored}");
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)
 }

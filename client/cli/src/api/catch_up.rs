@@ -36,14 +36,11 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
         let runs = running.iter().zip(&healths).any(|(replica, health)| replica.id == id && !is_gone(health));
         healths.retain(|health| !is_gone(health));
         let own = healths.iter().flatten().find(|health| health.id == id);
-        let leader = election::leader_among(&healths);
-        let leader = views.iter().flatten().find(|view| leader.is_some_and(|leader| leader.id == view.id));
-        let is_removed = leader.is_some_and(|view| view.membership.members.iter().all(|member| member.id != id));
         let obstacle = match own {
             Some(health) if health.isolated => Some("it is isolated".to_owned()),
             Some(health) if health.role == Role::Joining => Some("it has no usable data".to_owned()),
             _ if !runs => Some("it is not running".to_owned()),
-            _ if is_removed => Some("it is not a member".to_owned()),
+            _ if is_removed(id, running).await => Some("it is not a member".to_owned()),
             _ => election::lacks_majority(&healths, voters)
                 .map(|(left, voters)| format!("{left} of {voters} replicas cannot form a majority")),
         };
@@ -56,6 +53,14 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
         }
         sleep(5 * POLL_INTERVAL).await;
     }
+}
+
+/// Whether one of the `running` replicas leads, and does not have replica `id` among its members.
+pub async fn is_removed(id: ReplicaId, running: &[Replica]) -> bool {
+    let healths = join_all(running.iter().map(Replica::health)).await;
+    let leader = election::leader_among(&healths).and_then(|leader| running.iter().find(|it| it.id == leader.id));
+    let Some(leader) = leader else { return false };
+    leader.members().await.is_ok_and(|list| list.members.iter().all(|member| member.id != id))
 }
 
 /// The steps since the time `since`; `None` unless replica `id` has returned and caught up since then.

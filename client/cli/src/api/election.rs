@@ -85,9 +85,12 @@ pub(super) fn leader_among(healths: &[Result<Health, Failure>]) -> Option<&Healt
 /// If the running replicas with these `healths` are no majority, returns how many can vote, and the number of all
 /// voters. That is `configured` unless a replica reports it.
 pub(super) fn lacks_majority(healths: &[Result<Health, Failure>], configured: usize) -> Option<(usize, usize)> {
-    let members = healths.iter().flatten().map(|health| health.voters.len()).filter(|count| *count > 0);
-    let voters = members.max().unwrap_or(configured);
-    let left = healths.iter().filter(|health| may_vote(health)).count();
+    // A removed replica may still count itself, so believe the one that has applied the most.
+    let newest =
+        healths.iter().flatten().filter(|health| !health.voters.is_empty()).max_by_key(|health| health.applied);
+    let voters = newest.map_or(configured, |health| health.voters.len());
+    let is_removed = |health: &Health| newest.is_some_and(|it| it.voters.iter().all(|voter| voter.id != health.id));
+    let left = healths.iter().filter(|health| may_vote(health) && !health.as_ref().is_ok_and(is_removed)).count();
     (left <= voters / 2).then_some((left, voters))
 }
 

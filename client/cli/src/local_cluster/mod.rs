@@ -69,6 +69,7 @@ use crate::{
     api::{
         access::{AccessArgs, tls_of},
         admin::{Replica, configured, ready},
+        catch_up,
         election::{self, Aftermath},
         frontend::untrusted,
     },
@@ -556,9 +557,15 @@ impl LocalCluster {
             print_note(&format!("if it must be replaced, run: {}", advice::command(format!("cluster replace {id}"))));
             return Ok(None);
         }
-        // The process answers, so it has started. Stop waiting if it is isolated, or if most replicas are missing,
-        // because it cannot become ready then.
+        // The process answers, so it has started. Stop waiting if it is removed or isolated, or if most replicas are
+        // missing, because it cannot become ready then.
         if matches!(failure, Failure::Api(_)) {
+            if let Name::Replica(id) = name
+                && catch_up::is_removed(id, &self.responsive_replicas()?).await
+            {
+                print_note(&format!("{name} is not a member of the cluster; see: {}", advice::help("members add")));
+                return Ok(None);
+            }
             let isolated = self.isolated().await?;
             let reconnect =
                 |id| format!("replica-{id} is isolated; reconnect it with: {}", advice::command("cluster heal"));

@@ -89,7 +89,7 @@ pub enum EventDetails {
     /// The leader removes a member.
     Removing { replica: u64 },
     /// After a start, a pause or a partition, the replica has applied all that the leader had committed.
-    CaughtUp(CaughtUp),
+    CaughtUp { result: CaughtUp },
     /// A follower stopped responding.
     FollowerLost { replica: u64, reason: String },
     /// A follower responds again.
@@ -167,13 +167,15 @@ pub enum CheckResult {
 impl HealthCheck {
     /// Describes a round of health checks, such as "3 is down, 2 confirms that it leads term 2".
     pub fn describe(checks: &[Self]) -> String {
+        let newest_term = checks.iter().map(|check| check.term).max();
         let describe = |&Self { replica, result, term }| match result {
             CheckResult::Down => format!("{replica} is down"),
             CheckResult::Silent => format!("{replica} is silent"),
             CheckResult::Rejected => format!("{replica} rejects the check"),
+            CheckResult::Follower if Some(term) < newest_term => format!("{replica} is still in term {term}"),
             CheckResult::Follower => format!("{replica} follows"),
             CheckResult::Candidate => format!("{replica} is a candidate"),
-            CheckResult::StaleLeader => format!("{replica} last claimed term {term}"),
+            CheckResult::StaleLeader => format!("{replica} is a stale leader"),
             CheckResult::Leader => format!("{replica} confirms that it leads term {term}"),
         };
         checks.iter().map(describe).collect::<Vec<_>>().join(", ")
@@ -251,7 +253,7 @@ impl EventDetails {
             | Self::AddingLearner { .. }
             | Self::Promoting { .. }
             | Self::Removing { .. } => "membership",
-            Self::CaughtUp(_) => "catch_up",
+            Self::CaughtUp { .. } => "catch_up",
             Self::FollowerLost { .. } | Self::FollowerBack { .. } | Self::Isolated | Self::Healed => "contact",
             Self::Other => "other",
         }
@@ -286,10 +288,10 @@ impl fmt::Display for EventDetails {
                 write!(f, "refused replica {candidate} its {vote} for term {term}: {refusal}")
             }
             Self::Truncated { first, last } if first == last => {
-                write!(f, "removed entry {first} from its log; the leader overwrites it")
+                write!(f, "removed uncommitted entry {first} from its log")
             }
             Self::Truncated { first, last } => {
-                write!(f, "removed entries {first} to {last} from its log; the leader overwrites them")
+                write!(f, "removed uncommitted entries {first} to {last} from its log")
             }
             Self::Isolated => write!(f, "is cut off from the other replicas"),
             Self::Healed => write!(f, "is no longer cut off"),
@@ -321,7 +323,7 @@ impl fmt::Display for EventDetails {
             Self::AddingLearner { replica } => write!(f, "adding replica {replica} as a learner"),
             Self::Promoting { replica } => write!(f, "promoting replica {replica} to a voter"),
             Self::Removing { replica } => write!(f, "removing replica {replica}"),
-            Self::CaughtUp(result) => result.fmt(f),
+            Self::CaughtUp { result } => result.fmt(f),
             Self::Resumed => write!(f, "was resumed"),
             Self::FoundByFrontend { checks } => write!(f, "was found by a frontend: {}", HealthCheck::describe(checks)),
             Self::FollowerBack { replica, silent_ms } => {

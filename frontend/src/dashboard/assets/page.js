@@ -48,6 +48,7 @@ function showView() {
 // --- Events. `EventSource` cannot send a token, so this reads them from the body of a normal request. ---
 
 const STALE_AFTER_MS = 4000;
+const RESULT_SHOWN_MS = 10_000;
 const RECONNECT_AFTER_MS = 1000;
 
 let connection = new AbortController();
@@ -322,6 +323,7 @@ const CONTROL_TIMEOUT_MS = 90_000;
 
 // The process that the buttons act on. Until the user selects one or presses a button, that is the leader.
 let chosenProcess;
+let resultTimer;
 // The frontend runs one command at a time.
 let isBusy = false;
 
@@ -362,6 +364,7 @@ async function control(verb, name) {
   endReplay();
   showControls();
   const output = byId("playground-result");
+  clearTimeout(resultTimer);
   output.textContent = `Running: bazaar cluster ${verb} …`;
   output.classList.remove("bad");
   const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
@@ -372,6 +375,11 @@ async function control(verb, name) {
   // The page shows the steps of an election or a catch-up itself.
   const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
   output.textContent = error ? error.message : lines.join("; ");
+  // The next command may come from a terminal, and would make this result untrue.
+  resultTimer = setTimeout(() => {
+    output.textContent = "";
+    output.classList.remove("bad");
+  }, RESULT_SHOWN_MS);
 }
 
 function handleClick(event) {

@@ -104,10 +104,12 @@ fn catch_up_story(CatchUp { replica, term, steps, .. }: &CatchUp, replicas: &[Re
         draw(&mut picture, step, result.leader, *term);
         frames.push(step_frame(step, steps[0].at, &picture));
     }
+    let what =
+        if steps.iter().any(|step| step.action == Action::QuorumBack) { "restored the quorum" } else { "caught up" };
     Some(Story {
         at: steps.first()?.at,
         ended: steps.last()?.at,
-        title: format!("Replica {replica} caught up in term {term}"),
+        title: format!("Replica {replica} {what} in term {term}"),
         figures: html! { (catch_up_figure(result)) (figure("Entries replayed", &grouped(result.entries))) },
         frames,
     })
@@ -120,7 +122,7 @@ fn caught_up(steps: &[Step]) -> Option<CaughtUp> {
 
 fn catch_up_figure(result: CaughtUp) -> Markup {
     let name = if result.by_snapshot { "Catch-up by snapshot" } else { "Catch-up by log replay" };
-    figure(name, &format!("{} ms", grouped(result.took_ms)))
+    html! { @if result.by_snapshot || result.entries > 0 { (figure(name, &format!("{} ms", grouped(result.took_ms)))) } }
 }
 
 fn figure(name: &str, value: &str) -> Markup {
@@ -428,10 +430,10 @@ mod tests {
         let shown = |entries, of_leader: &[RaftEvent]| {
             let mut view = fixtures::view();
             let result = CaughtUp { leader: 3, by_snapshot: false, entries, index: 40, took_ms: 5 };
-            let events = [EventDetails::Started { starts: 2 }, EventDetails::CaughtUp(result)];
+            let events = [EventDetails::Started { starts: 2 }, EventDetails::CaughtUp { result }];
             view.replicas[0].raft.as_mut().unwrap().events = events.map(|it| RaftEvent::new(50, 7, it)).into();
             view.replicas[2].raft.as_mut().unwrap().events = of_leader.to_vec();
-            list(&View { catch_ups: catch_ups(&view.replicas), ..view }).into_string()
+            list(&View { catch_ups: catch_ups(&view.replicas, &[]), ..view }).into_string()
         };
         assert!(shown(0, &[]).contains("No failover yet"));
         assert!(shown(9, &[]).contains("link entries"));

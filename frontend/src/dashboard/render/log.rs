@@ -17,7 +17,7 @@ use crate::dashboard::{
 /// Number of shades for terms in the style sheet.
 const TERM_SHADES: u64 = 2;
 /// An index from here on is wider than its column, so only every other one is shown.
-const WIDE_INDEX_MIN: u64 = 10_000;
+const WIDE_INDEX_MIN: u64 = 1_000;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
 
@@ -83,12 +83,13 @@ pub(super) fn lanes(view: &View) -> Markup {
 
 /// Says whether the replicas have the same orders, judging by their digests. Empty if there is nothing to compare.
 fn agreement(view: &View) -> Markup {
-    let digests: Vec<&String> = view.replicas.iter().filter_map(|replica| replica.digest.as_ref()).collect();
+    let members = || view.replicas.iter().filter(|replica| !replica.is_removed());
+    let digests: Vec<&String> = members().filter_map(|replica| replica.digest.as_ref()).collect();
     html! {
         @if digests.windows(2).any(|pair| pair[0] != pair[1]) {
-            strong.bad { "Their orders differ; run 'bazaar check'." }
+            strong.bad { "The replicas' orders differ; run 'bazaar check'." }
         } @else if digests.len() > 1 && view.digest_number > 0 {
-            (digests.len()) " of " (view.replicas.len()) " replicas agree up to order " (grouped(view.digest_number)) "."
+            (digests.len()) " of " (members().count()) " replicas agree up to order " (grouped(view.digest_number)) "."
         }
     }
 }
@@ -119,7 +120,8 @@ fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step], d
                 small {
                     @if replica.is_empty() { "no data" }
                     @else if replica.is_current { "commit index " (or_dash(committed.map(grouped))) }
-                    @else { "last known log" }
+                    @else if replica.raft.is_some() { "last known log" }
+                    @else { "log unknown" }
                 }
             }
             @for Column { index, is_optional } in columns {

@@ -166,7 +166,7 @@ fn experiments() -> Markup {
         details.local #experiments open { summary { "Things to try" } ol {
             li { strong { "Elect a new leader" } "Turn on " b { "Trade slowly" } ", and press " b { "Kill" } " on the leader." }
             li { strong { "Catch up by log replay" } "Press " b { "Restart" } ". The replica gets the entries that it has missed." }
-            li { strong { "Catch up by snapshot" } "Kill a replica, press " b { "Compact logs" } ", and restart the replica." }
+            li { strong { "Catch up by snapshot" } "Kill a replica while you trade, press " b { "Compact logs" } ", and restart the replica." }
             li { strong { "Overwrite an entry" } b { "Isolate" } " the leader during trading, and then press " b { "Heal" } "." }
         } }
     }

@@ -25,7 +25,7 @@ impl CatchUp {
         let mut all = Vec::new();
         for replica in history.replicas() {
             let events: Vec<&RaftEvent> = history.of_replica(replica).collect();
-            for events in events.split_inclusive(|event| matches!(event.details, EventDetails::CaughtUp(_))) {
+            for events in events.split_inclusive(|event| matches!(event.details, EventDetails::CaughtUp { .. })) {
                 // If a catch-up was interrupted, only the last attempt counts.
                 if let Some(start) = events.iter().rposition(|event| event.is_return()) {
                     all.extend(Self::of(replica, &events[start..], history));
@@ -38,7 +38,7 @@ impl CatchUp {
     /// Builds the account from the `events` since the replica's return; `None` if it is still catching up.
     fn of(replica: ReplicaId, events: &[&RaftEvent], history: &History<'_>) -> Option<Self> {
         let [start, between @ .., end] = events else { return None };
-        let EventDetails::CaughtUp(result) = end.details else { return None };
+        let EventDetails::CaughtUp { result } = end.details else { return None };
         let between: Vec<Step> = between.iter().filter_map(|event| Step::of(replica, event)).collect();
         let mut steps = vec![Step::of(replica, start)?];
         // A replica adopts the new term before it changes its log, but can record that a moment later.

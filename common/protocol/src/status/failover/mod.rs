@@ -214,10 +214,10 @@ impl fmt::Display for Step {
             Action::Restarted => write!(f, "{replica} was started again"),
             Action::SteppedDown { term } => write!(f, "{replica} learned of term {term}, and became a follower"),
             Action::Truncated { first, last } if first == last => {
-                write!(f, "{replica} removed entry {first} from its log; the leader overwrites it")
+                write!(f, "{replica} removed uncommitted entry {first} from its log")
             }
             Action::Truncated { first, last } => {
-                write!(f, "{replica} removed entries {first} to {last} from its log; the leader overwrites them")
+                write!(f, "{replica} removed uncommitted entries {first} to {last} from its log")
             }
             Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not answer them"),
             Action::RouteLost => write!(f, "the frontend stopped sending trades to {replica}"),
@@ -247,7 +247,7 @@ impl Step {
             EventDetails::Healed => Action::Healed,
             EventDetails::Resumed => Action::Resumed,
             EventDetails::SnapshotInstalled { from, index, .. } => Action::Installed { from, index },
-            EventDetails::CaughtUp(result) => Action::CaughtUp(result),
+            EventDetails::CaughtUp { result } => Action::CaughtUp(result),
             EventDetails::Started { .. } => Action::Restarted,
             EventDetails::SteppedDown { .. } | EventDetails::LeaderChanged { leader: Some(_) } => {
                 Action::SteppedDown { term: event.term }
@@ -465,7 +465,7 @@ impl Failover {
             // A loss that was followed by a catch-up has ended under an earlier leader.
             let earlier = history.of_replica(replica).rev().skip_while(|event| event.unix_ms as UnixMs > stood);
             let open: Vec<_> =
-                earlier.take_while(|event| !matches!(event.details, EventDetails::CaughtUp(_))).collect();
+                earlier.take_while(|event| !matches!(event.details, EventDetails::CaughtUp { .. })).collect();
             let lost = open.iter().find(|event| event.details == EventDetails::QuorumLost).map(|event| event.unix_ms);
             (open.iter().any(|event| event.is_return()), lost, replica)
         });

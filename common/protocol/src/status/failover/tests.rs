@@ -127,7 +127,7 @@ fn the_story_of_a_cut_ends_when_the_old_leader_has_returned() {
     let end = [
         "12000 replica 3 was reconnected",
         "12003 replica 3 learned of term 8, and became a follower",
-        "12003 replica 3 removed entry 41 from its log; the leader overwrites it",
+        "12003 replica 3 removed uncommitted entry 41 from its log",
     ];
     assert_eq!(steps[6..], end);
 }
@@ -162,7 +162,7 @@ fn a_return_after_the_new_leader_was_replaced_too_is_left_out() {
 }
 
 fn caught_up(by_snapshot: bool, entries: u64) -> EventDetails {
-    EventDetails::CaughtUp(super::CaughtUp { leader: 2, by_snapshot, entries, index: 500, took_ms: 30 })
+    EventDetails::CaughtUp { result: super::CaughtUp { leader: 2, by_snapshot, entries, index: 500, took_ms: 30 } }
 }
 
 #[test]

@@ -97,8 +97,8 @@ enum ClusterCommand {
     /// Reconnect all isolated replicas, and show how they catch up.
     #[command(after_help = "Examples:\n  bazaar cluster heal")]
     Heal,
-    /// Replace the log of each running replica with a snapshot. A replica that has missed entries then catches up by
-    /// snapshot. No order is deleted.
+    /// Replace the log of each running replica with a snapshot. A replica that is down and has missed entries then
+    /// catches up by snapshot. No order is deleted.
     #[command(after_help = "Examples:\n  bazaar cluster compact")]
     Compact,
     /// Restart all processes, or one, and wait until they are ready. For one replica, show how it catches up.
