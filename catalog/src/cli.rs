@@ -4,7 +4,7 @@ use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result};
 use bazaar_protocol::{Address, config::stocks_file::parse_stocks};
-use bazaar_server::{
+use bazaar_runtime::{
     CommonArgs, bind, check,
     process::{
         output,

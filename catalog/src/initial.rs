@@ -6,7 +6,7 @@ use std::{
 };
 
 use bazaar_protocol::text::command_line;
-use bazaar_server::{http::listings::new_key, link::replicas::Replicas};
+use bazaar_runtime::{http::listings::new_key, link::replicas::Replicas};
 use bazaar_shop::{
     Listing, Rejection, StockName,
     order::{Decision, Outcome},

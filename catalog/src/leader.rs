@@ -6,7 +6,7 @@ use bazaar_protocol::{
     ApiError, Attempt, CommitStatus, ErrorKind,
     internal::{Submitted, ToReplica},
 };
-use bazaar_server::{RequestContext, link::replicas::Replicas};
+use bazaar_runtime::{RequestContext, link::replicas::Replicas};
 use bazaar_shop::{Listing, Operation, order::Decision};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

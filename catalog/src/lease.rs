@@ -8,7 +8,7 @@ use bazaar_protocol::{
     ApiError, MonotonicTime,
     internal::{CatalogHello, CatalogToReplica, ReplicaToCatalog},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     link::{Dialer, Link, replicas::Replicas},
     ticks,
 };

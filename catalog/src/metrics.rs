@@ -1,6 +1,6 @@
 //! The metrics of the catalog.
 
-use bazaar_server::metric_table;
+use bazaar_runtime::metric_table;
 
 metric_table! {
     /// The metrics of the catalog.

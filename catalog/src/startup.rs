@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::{
+use bazaar_runtime::{
     Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, process::start::Replaced, security::tls::Identity,
     serve, storage::data_dir::DataDir,
 };
@@ -47,7 +47,7 @@ pub async fn run(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_server::telemetry::metrics::begin(&[metrics::METRICS, bazaar_server::telemetry::metrics::DATA]);
+    bazaar_runtime::telemetry::metrics::begin(&[metrics::METRICS, bazaar_runtime::telemetry::metrics::DATA]);
     let tls = Tls::of_server(&config, Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;
@@ -106,7 +106,7 @@ async fn keep_flushing(
         let store = Arc::clone(&store);
         let data = data.clone();
         let flush = move || {
-            bazaar_server::storage::disk::warn_if_low(&data);
+            bazaar_runtime::storage::disk::warn_if_low(&data);
             store.flush()
         };
         if let Err(error) = offload(flush).await {

@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use bazaar_server::{
+use bazaar_runtime::{
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
 };

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_protocol::config::{ClusterConfig, ReadConsistency};
-use bazaar_server::{
+use bazaar_runtime::{
     CommonArgs, bind, check,
     process::{output, start::main_with},
     security::tls::Identity,

@@ -2,7 +2,7 @@
 //! wait for.
 
 use bazaar_protocol::{ApiError, ErrorKind};
-use bazaar_server::http::fair::{Pool, Share};
+use bazaar_runtime::http::fair::{Pool, Share};
 
 /// The memory that all bodies of one kind may take together.
 const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -1,6 +1,6 @@
 //! The frontend's metrics.
 
-use bazaar_server::metric_table;
+use bazaar_runtime::metric_table;
 
 metric_table! {
     METRICS {

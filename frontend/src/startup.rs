@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::{
+use bazaar_runtime::{
     Auth, Clock, HttpLimits, Tls, ended_early,
     link::{Dialer, replicas::Replicas},
     process::open_files,
@@ -91,7 +91,7 @@ pub async fn run(
     config: Arc<ClusterConfig>,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_server::telemetry::metrics::begin(&[metrics::METRICS]);
+    bazaar_runtime::telemetry::metrics::begin(&[metrics::METRICS]);
     let tls = Tls::of_server(&config, Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();

@@ -116,4 +116,4 @@ pub mod startup;
 pub mod state_machine;
 
 pub use crate::cli::main;
-pub use bazaar_server::storage::snapshot_dir;
+pub use bazaar_runtime::storage::snapshot_dir;

@@ -49,7 +49,7 @@ impl Browser {
         let mut builder = ClientBuilder::new(HttpConnector::new());
         let page = builder.capabilities(capabilities(&browser, &profile)).connect(&url).await?;
         let id = page.session_id().await?.context("the session has no id")?;
-        let http = bazaar_server::security::tls::http_client().timeout(COMMAND_TIMEOUT).build()?;
+        let http = bazaar_runtime::security::tls::http_client().timeout(COMMAND_TIMEOUT).build()?;
         Ok(Self { page, session: format!("{url}/session/{id}"), http, profile, driver })
     }
 

@@ -6,7 +6,7 @@ use bazaar_protocol::{
     ApiError, ErrorKind,
     internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, PREFETCHES_MAX},
 };
-use bazaar_server::{http::fair::Client, link::Link};
+use bazaar_runtime::{http::fair::Client, link::Link};
 
 use super::{
     Catalog, FRONTENDS_MAX,

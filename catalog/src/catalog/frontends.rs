@@ -17,7 +17,7 @@ use bazaar_protocol::{
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToFrontend, InvalidatedStocks},
 };
-use bazaar_server::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
+use bazaar_runtime::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
 
 use crate::{
     ledger::{CacheId, Ledger, Serving},

@@ -35,7 +35,7 @@ use bazaar_protocol::{
     config::LeaseConfig,
     internal::{Announcement, CatalogToReplica, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Clock, RequestContext, RequestId,
     link::LinkSender,
     offload,

@@ -11,7 +11,7 @@ use bazaar_protocol::{
         listings::{LISTING_ERRORS, Leader, ListingRequest},
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure,
     http::listings::{self, Body},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},

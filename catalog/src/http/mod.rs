@@ -19,7 +19,7 @@ use bazaar_protocol::{
     api::{Data, leases::FrontendStatus},
     internal::{CacheHello, Protocol},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Auth, JsonResponse, Routes, Tls,
     http::probes::liveness_and_metrics,
     link::{Hello, replicas::Replicas},

@@ -14,7 +14,7 @@ use bazaar_protocol::{
         stock_list::StockPageQuery,
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, JsonResponse, Query,
     http::extract::add_cluster_header,
     offload,

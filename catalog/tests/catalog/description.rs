@@ -1,6 +1,6 @@
 //! The API description matches the routes.
 
-use bazaar_server::Caller;
+use bazaar_runtime::Caller;
 use bazaar_test_support::openapi::{Document, send};
 
 use crate::support::Cluster;

@@ -11,7 +11,7 @@ use bazaar_protocol::{
     internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch, Serving, Submitted},
     limits::PAGE_STOCKS_MAX,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Caller, Tls,
     process::start::Replaced,
     security::{auth::tokens::hash, tls::Identity},
@@ -456,7 +456,7 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
 
     let paths =
         ["/stocks/GameStart", "/query?stock_name=GameStart", "/stocks", "/stocks?prefix=G", "/stocks?after=BoarCo"];
-    let http = bazaar_server::Caller::new();
+    let http = bazaar_runtime::Caller::new();
     let get = async |path| http.http().get(format!("{}{path}", catalog.url)).send().await.unwrap();
     let trade = async {
         // These two do not wait. They also give the others time to arrive before the trade.

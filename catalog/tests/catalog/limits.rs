@@ -6,7 +6,7 @@ use bazaar_protocol::{
     internal::{CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, InvalidatedStocks, PREFETCHES_MAX},
     limits::{PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
 };
-use bazaar_server::{Caller, link::Link};
+use bazaar_runtime::{Caller, link::Link};
 use bazaar_shop::{StockName, limits::STOCK_NAME_BYTES_MAX};
 use bazaar_test_support::wait::WAIT_MAX;
 use serde_json::{Value, json};

@@ -27,7 +27,7 @@ use bazaar_protocol::{
         LeaseGrant, Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Caller, HttpLimits,
     link::{Dialer, Hello, Link, LinkSender},
     security::tls::{Connector, Identity},
@@ -326,7 +326,7 @@ impl Cluster {
         let routes =
             Router::new().route(CatalogHello::PATH, get(connect)).route(ClientHello::PATH, get(connect_client));
         let routes = routes.with_state(Arc::clone(&leader));
-        tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         let replica = |id, service| {
             format!(
                 "[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n"

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     Address,
     config::{ClusterConfig, FrontendConfig},
 };
-use bazaar_server::process::start::read_cluster_config;
+use bazaar_runtime::process::start::read_cluster_config;
 use clap::Args;
 use futures::future::join_all;
 

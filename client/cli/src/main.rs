@@ -1,3 +1,3 @@
 fn main() -> std::process::ExitCode {
-    bazaar_client::main()
+    bazaar_cli::main()
 }

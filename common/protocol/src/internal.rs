@@ -1,4 +1,4 @@
-//! The messages that processes exchange over links. `bazaar_server::link` explains the transport.
+//! The messages that processes exchange over links. `bazaar_runtime::link` explains the transport.
 //!
 //! Each kind of link is named after its handshake, and has one message type for each direction:
 //!

@@ -2,7 +2,7 @@
 //!
 //! Three kinds of servers and the command `bazaar` must agree on every message. So each message is defined once, here,
 //! and both its sender and its receiver use that definition. The business rules are in `bazaar_shop`, and the code that
-//! moves the bytes is in `bazaar_server`.
+//! moves the bytes is in `bazaar_runtime`.
 //!
 //! # The parts
 //!

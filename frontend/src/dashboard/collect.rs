@@ -15,7 +15,7 @@ use bazaar_protocol::{
         raft_view::RaftView,
     },
 };
-use bazaar_server::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
+use bazaar_runtime::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
 use futures::future::{join, join_all, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

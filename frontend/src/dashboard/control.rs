@@ -16,7 +16,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{ErrorKind, api::Data};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Json, JsonResponse,
     security::other_sites::{is_for_loopback, is_same_origin},
 };

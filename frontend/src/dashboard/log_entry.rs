@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bazaar_protocol::{api::Data, status::raft_view::EntryView};
-use bazaar_server::{Caller, security::auth::Sender};
+use bazaar_runtime::{Caller, security::auth::Sender};
 use bazaar_shop::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
@@ -41,7 +41,7 @@ fn is_visible(item: &Value, sender: &Sender) -> bool {
 mod tests {
     use axum::{Router, http::HeaderMap, routing::get};
     use bazaar_protocol::config::AuthConfig;
-    use bazaar_server::{
+    use bazaar_runtime::{
         Auth, HttpLimits,
         security::auth::tokens::{Permission, hash},
         serve,

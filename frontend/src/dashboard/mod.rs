@@ -45,7 +45,7 @@ mod traffic;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bazaar_protocol::{ReplicaId, status::health::ClusterState};
-use bazaar_server::{Auth, Caller, http::fair::Pool};
+use bazaar_runtime::{Auth, Caller, http::fair::Pool};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},

@@ -11,7 +11,7 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_protocol::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure,
     security::auth::{Sender, tokens::Permission},
 };

@@ -11,7 +11,7 @@ use axum::{
     },
 };
 use bazaar_protocol::ErrorKind;
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure,
     http::fair::{Client, Share},
     security::auth::Sender,

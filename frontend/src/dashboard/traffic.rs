@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_server::telemetry::metrics::Metric;
+use bazaar_runtime::telemetry::metrics::Metric;
 
 use crate::metrics;
 

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     limits::{BATCH_TRADES_MAX, READS_ORDERS_MAX},
     query::{Query, QueryResult},
 };
-use bazaar_server::CallError;
+use bazaar_runtime::CallError;
 use bazaar_shop::{Operation, order::Decision};
 
 /// How many calls of one batcher may be in flight at the same time.

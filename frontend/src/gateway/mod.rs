@@ -10,7 +10,7 @@
 //! - [`state`] decides what to send and when, without I/O. It has one [`batcher`] for operations and one for queries,
 //!   so that reads do not wait for an fsync.
 //! - `task.rs` feeds that state machine with requests, replies and the time, and makes the calls over links.
-//!   `Replicas`, from `bazaar_server`, tells it which replica leads.
+//!   `Replicas`, from `bazaar_runtime`, tells it which replica leads.
 //! - [`outages`] records each change of the leader for the dashboard.
 //!
 //! A *request* is what one client has sent. Its *items* are operations or queries. A *call* is one message to the
@@ -54,7 +54,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     query::{NewestOrder, TypedQuery},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Clock,
     http::fair::{Pool, Share},
     link::replicas::Replicas,

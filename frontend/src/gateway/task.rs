@@ -13,7 +13,7 @@ use bazaar_protocol::{
     internal::{ClientHello, Refusal, ReplyTo, Submitted, ToReplica},
     query::{Query, QueryResult},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     CallError, Clock, RequestContext,
     http::fair::Share,
     link::{Dialer, LinkSender, directory::Directory, replicas::Replicas},

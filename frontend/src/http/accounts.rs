@@ -14,7 +14,7 @@ use bazaar_protocol::{
     },
     query::PositionsOf,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Query,
     security::auth::{Sender, tokens::Permission},
 };

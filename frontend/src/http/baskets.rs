@@ -14,7 +14,7 @@ use bazaar_protocol::{
     },
     limits::{BASKET_BODY_BYTES_MAX, TRADE_BODY_BYTES_MAX},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Query,
     http::{fair::Share, json_line},
     openapi::{KeyHeader, SUBMIT_ERRORS},

@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use bazaar_protocol::ErrorKind;
-use bazaar_server::ApiFailure;
+use bazaar_runtime::ApiFailure;
 use utoipa_swagger_ui::{Config, serve};
 
 /// The content security policy of these pages. Swagger UI needs inline styles, and images in its style sheet.

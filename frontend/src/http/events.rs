@@ -8,7 +8,7 @@ use bazaar_protocol::{
     api::events::{EventPage, EventView},
     query::{FindEvents, FoundEvents},
 };
-use bazaar_server::{ApiFailure, http::extract::Query, openapi::ClusterHeader, security::auth::Sender};
+use bazaar_runtime::{ApiFailure, http::extract::Query, openapi::ClusterHeader, security::auth::Sender};
 use bazaar_shop::{AccountId, StockName, Timestamp};
 use serde::Deserialize;
 use utoipa::IntoParams;

@@ -16,7 +16,7 @@ use bazaar_protocol::{
     },
     limits::TRADE_BODY_BYTES_MAX,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Query,
     http::extract::parse_object,
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS, TRADE_ERRORS},

@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use bazaar_protocol::api::Data;
-use bazaar_server::ApiFailure;
+use bazaar_runtime::ApiFailure;
 use bazaar_shop::StockName;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -13,7 +13,7 @@ use bazaar_protocol::{
     api::{Data, OrderView, TradeBody},
     limits::TRADE_BODY_BYTES_MAX,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Payload, Query,
     http::extract::{accept_media_type, parse_json},
     security::auth::Sender,

@@ -69,7 +69,7 @@ use axum::{
     routing::get,
 };
 use bazaar_protocol::{ErrorKind, api::headers};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Auth, HttpService, Routes, Tls,
     http::{
         fair::Share,

@@ -21,7 +21,7 @@ use bazaar_protocol::{
         RejectedLinesOf, TypedQuery,
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure,
     http::extract::{add_cluster_header, named_cluster},
     openapi::ClusterHeader,

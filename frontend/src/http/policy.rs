@@ -6,7 +6,7 @@ use axum::{
     response::Response,
 };
 use bazaar_protocol::ApiError;
-use bazaar_server::{
+use bazaar_runtime::{
     Auth,
     http::middleware::PublicPolicy,
     security::auth::{Sender, tokens::Permission},

@@ -12,7 +12,7 @@ use bazaar_protocol::{
     api::{Data, LeaderView},
     query::StocksFrom,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Query, RequestId,
     openapi::{Ready, ReadyQuery, TEXT},
 };

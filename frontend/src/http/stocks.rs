@@ -19,7 +19,7 @@ use bazaar_protocol::{
         stock_list::StockPageQuery,
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Query,
     http::{extract::add_cluster_header, listings},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{ClusterNumber, api::schemas::order_example};
-use bazaar_server::{ApiFailure, Query, http::extract::named_cluster, openapi::ClusterHeader, security::auth::Sender};
+use bazaar_runtime::{ApiFailure, Query, http::extract::named_cluster, openapi::ClusterHeader, security::auth::Sender};
 use bazaar_shop::AccountId;
 use serde::Deserialize;
 use utoipa::IntoParams;

@@ -14,7 +14,7 @@ use bazaar_protocol::{
     query::OutcomeByKey,
     query::ReadOrder,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure,
     http::extract::{add_cluster_header, named_cluster, reject_if_match},
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},

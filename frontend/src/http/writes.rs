@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{ApiError, Attempt, ClusterNumber, CommitStatus, ErrorKind, api::headers};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Payload,
     http::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
     offload,

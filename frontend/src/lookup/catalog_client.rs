@@ -12,7 +12,7 @@ use bazaar_protocol::{
     internal::{Fetch, Reading},
     limits::INTERNAL_BODY_BYTES_MAX,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     CallError, Caller, RequestContext, RequestId,
     http::{extract::named_cluster, fair::Pool},
     process::open_files,

@@ -9,7 +9,7 @@ use bazaar_protocol::{
     limits::PAGE_STOCKS_MAX,
     query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };
-use bazaar_server::{RequestId, http::json_line, offload};
+use bazaar_runtime::{RequestId, http::json_line, offload};
 use bazaar_shop::{Stock, StockName};
 use tokio::time::{sleep, timeout};
 

@@ -16,7 +16,7 @@ use bazaar_protocol::{
         CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading, Serving, Wait,
     },
 };
-use bazaar_server::{
+use bazaar_runtime::{
     RequestContext, RequestId,
     link::{Dialer, Link, replicas::Replicas},
     telemetry::traces::Span,
@@ -212,7 +212,7 @@ mod tests {
         config::{ClusterConfig, ReadConsistency},
         internal::{Fetch, PREFETCHES_MAX, Protocol},
     };
-    use bazaar_server::{
+    use bazaar_runtime::{
         Caller, Clock, HttpLimits,
         link::Hello,
         security::tls::{Connector, Identity},
@@ -239,7 +239,7 @@ mod tests {
                 std::future::ready(response)
             };
             let routes = Router::new().route(CacheHello::PATH, get(accept));
-            tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+            tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
             let text =
                 "[[replica]]\nid = 1\nservice = \"127.0.0.1:9\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"";
             let config = ClusterConfig::parse(text).unwrap();

@@ -49,7 +49,7 @@ use std::sync::{
 
 use ::metrics::Counter;
 use bazaar_protocol::{ApiError, MonotonicTime, internal::Fetch};
-use bazaar_server::{Clock, process::supervise::AbortOnPanic};
+use bazaar_runtime::{Clock, process::supervise::AbortOnPanic};
 use bazaar_shop::StockName;
 use parking_lot::Mutex;
 

@@ -40,7 +40,7 @@ use bazaar_protocol::{
     query::ReadOrder,
     query::{FindEvents, FoundEvents, OrdersAfter, Page},
 };
-use bazaar_server::http::fair::{Client, Pool};
+use bazaar_runtime::http::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -14,7 +14,7 @@ use bazaar_protocol::{
     api::cluster_number::is_own,
     query::{FindEvents, FindOrders},
 };
-use bazaar_server::http::fair::Share;
+use bazaar_runtime::http::fair::Share;
 use bazaar_shop::{feed::Event, filter::AccountFilter};
 use bytes::Bytes;
 use futures::{Stream, stream};

@@ -20,7 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client with another address than [`Bazaar::client`].
 fn other_client() -> Client {
-    bazaar_server::security::tls::http_client().local_address(Some(Ipv4Addr::new(127, 0, 0, 2).into())).build().unwrap()
+    bazaar_runtime::security::tls::http_client()
+        .local_address(Some(Ipv4Addr::new(127, 0, 0, 2).into()))
+        .build()
+        .unwrap()
 }
 
 fn batch(name: &str, trades: usize) -> Value {
@@ -56,7 +59,7 @@ async fn floods_the_queue(greedy: impl Fn(&Bazaar) -> RequestBuilder, other: Cli
 
 #[tokio::test]
 async fn batches_and_pages_leave_room_for_single_trades_even_from_the_same_address() {
-    let same = || bazaar_server::security::tls::http_client().build().unwrap();
+    let same = || bazaar_runtime::security::tls::http_client().build().unwrap();
     let batches = |trades| move |bazaar: &Bazaar| bazaar.post_to("/orders/batch").json(&batch("greedy", trades));
     tokio::join!(
         floods_the_queue(batches(64), same()),

@@ -1,7 +1,7 @@
 //! The internal and admin listeners, the cache's lease, and the cache log.
 
 use bazaar_protocol::config::TlsConfig;
-use bazaar_server::{
+use bazaar_runtime::{
     Tls,
     security::tls::Identity::{Catalog, Frontend, Monitor, Operator, Replica},
 };

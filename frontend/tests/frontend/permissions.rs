@@ -3,7 +3,7 @@
 use std::fs;
 
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
-use bazaar_server::security::auth::tokens::hash;
+use bazaar_runtime::security::auth::tokens::hash;
 use bazaar_shop::{
     AccountId, IdempotencyKey, KeyScope, Operation, Outcome, limits::BASKET_LINES_MAX, operation::Actor,
     order::StoredOutcome,

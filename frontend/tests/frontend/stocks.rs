@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bazaar_protocol::internal::{CatalogToFrontend, InvalidatedStocks};
-use bazaar_server::Caller;
+use bazaar_runtime::Caller;
 use tokio::sync::Notify;
 
 use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, bind, send, start};

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
-use bazaar_server::security::auth::tokens::hash;
+use bazaar_runtime::security::auth::tokens::hash;
 use bazaar_test_support::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -16,7 +16,7 @@ use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
-use bazaar_server::{Caller, backup::read_archive, offload};
+use bazaar_runtime::{Caller, backup::read_archive, offload};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};

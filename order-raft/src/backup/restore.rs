@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig};
-use bazaar_server::{
+use bazaar_runtime::{
     backup::{Manifest, Restored, open_backup, read_archive},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
     telemetry::process::require_room,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::backup::{Archive, Manifest, NullSink, Restored, read_archive};
+use bazaar_runtime::backup::{Archive, Manifest, NullSink, Restored, read_archive};
 use bazaar_shop::{
     Cents, Command, Listing, ListingChange, Quantity, Side, Trade,
     apply::{AppliedState, Applier},

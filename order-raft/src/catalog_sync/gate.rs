@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bazaar_protocol::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
-use bazaar_server::Clock;
+use bazaar_runtime::Clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToReplica, ReplicaToCatalog},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Clock,
     link::{Link, LinkSender},
 };

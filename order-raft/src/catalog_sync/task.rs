@@ -11,7 +11,7 @@ use bazaar_protocol::{
     MonotonicTime,
     internal::{Announcement, CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Clock, RequestContext, offload,
     telemetry::{request_log, traces::Span},
     ticks,
@@ -375,7 +375,7 @@ mod tests {
         config::LeaseConfig,
         internal::{CatalogHello, Protocol},
     };
-    use bazaar_server::{
+    use bazaar_runtime::{
         HttpLimits,
         link::{Dialer, Hello, Link},
         security::tls::{Connector, Identity},

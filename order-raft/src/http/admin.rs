@@ -17,7 +17,7 @@ use bazaar_protocol::{
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, VoteView},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls,
     http::probes::liveness_and_metrics,
     offload, openapi,

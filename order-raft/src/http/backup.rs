@@ -16,7 +16,7 @@ use axum::{
     routing::post,
 };
 use bazaar_protocol::{ErrorKind, ReplicaId};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Json, Tls,
     backup::{Archive, Manifest},
     offload,
@@ -81,7 +81,7 @@ struct BackupFile(String);
 ///
 /// The backup contains everything that was acknowledged before the request. A follower asks the leader how far that is,
 /// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. The format
-/// is described in `common/server/src/backup/mod.rs`.
+/// is described in `common/runtime/src/backup/mod.rs`.
 #[utoipa::path(
     get, path = "/admin/backup", operation_id = "get_backup", tag = "operations",
     responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bazaar_protocol::{ReplicaId, api::Role};
-use bazaar_server::telemetry::process::note_disk;
+use bazaar_runtime::telemetry::process::note_disk;
 use parking_lot::Mutex;
 
 use crate::{http::admin_state::Admin, metrics::*, node::Node};

@@ -14,7 +14,7 @@ use bazaar_protocol::{
     limits::READS_ORDERS_MAX,
     query::{Query, QueryResult},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Tls,
     http::fair::{Client, Pool},
     link::{Hello, Link, LinkSender},

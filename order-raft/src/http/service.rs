@@ -17,7 +17,7 @@ use bazaar_protocol::{
     limits::{INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     query::{OrderByNumber, OrdersAfter},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, JsonResponse, Payload, Query, Routes, Tls,
     http::{
         access::may_have_client_key,

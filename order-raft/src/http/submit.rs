@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bazaar_protocol::{ApiError, internal::Submitted, limits::BATCH_TRADES_MAX};
-use bazaar_server::{RequestContext, telemetry::request_log};
+use bazaar_runtime::{RequestContext, telemetry::request_log};
 use bazaar_shop::Operation;
 
 use crate::node::Node;

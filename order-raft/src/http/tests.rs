@@ -7,7 +7,7 @@ use bazaar_protocol::{
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
     query::{OrderByNumber, Query, TypedQuery},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     CallError, Caller,
     backup::read_archive,
     link::{Dialer, Link},

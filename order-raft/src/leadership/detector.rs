@@ -13,7 +13,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_server::ticks;
+use bazaar_runtime::ticks;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ use bazaar_protocol::{
     ReplicaId,
     api::{BootstrapPlan, RESTORED_CLUSTER},
 };
-use bazaar_server::storage::data_dir::write_durably;
+use bazaar_runtime::storage::data_dir::write_durably;
 use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -8,7 +8,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
 };
-use bazaar_server::{ApiFailure, CallError, Caller, JsonResponse};
+use bazaar_runtime::{ApiFailure, CallError, Caller, JsonResponse};
 use futures::{StreamExt, stream::FuturesUnordered};
 
 pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;

@@ -10,7 +10,7 @@ use std::{
 
 use axum::extract::Request;
 use bazaar_protocol::{ReplicaId, internal::ClientHello};
-use bazaar_server::{link::Hello, security::tls::Identity};
+use bazaar_runtime::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
 /// How long a call is remembered. A process whose link is refused calls again within a second, so one that stays away

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_server::link::LinkSender;
+use bazaar_runtime::link::LinkSender;
 use futures::{FutureExt, Stream, StreamExt, future, stream};
 use openraft::{
     EntryPayload,

@@ -1,6 +1,6 @@
 //! Sends one call to another replica, and says how a call can fail.
 
-use bazaar_server::link::LinkSender;
+use bazaar_runtime::link::LinkSender;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use serde::de::DeserializeOwned;
 

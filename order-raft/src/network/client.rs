@@ -9,7 +9,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_server::{
+use bazaar_runtime::{
     link::{Dialer, LinkSender},
     security::tls::{Connector, Identity},
 };

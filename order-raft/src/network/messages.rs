@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bazaar_protocol::internal::{Protocol, ReplyTo};
-use bazaar_server::{link::FRAME_BYTES_MAX, storage::disk::Room};
+use bazaar_runtime::{link::FRAME_BYTES_MAX, storage::disk::Room};
 use bazaar_shop::{Timestamp, version::ClusterVersion};
 use bytes::Bytes;
 use openraft::raft::{

@@ -1,4 +1,4 @@
-//! How replicas talk to each other. [`bazaar_server::link`] explains the transport; this is what travels over it.
+//! How replicas talk to each other. [`bazaar_runtime::link`] explains the transport; this is what travels over it.
 //!
 //! openraft decides what to send, and leaves the sending to us. Three needs shape this module. A heartbeat must not
 //! wait behind a large transfer, or the followers would elect another leader. Reads and leases need to know exactly

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_protocol::config::{ClusterConfig, LeaseConfig, RaftTuning};
-use bazaar_server::{CallError, Clock, link::LinkSender};
+use bazaar_runtime::{CallError, Clock, link::LinkSender};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

@@ -16,7 +16,7 @@ use axum::{
     routing::get,
 };
 use bazaar_protocol::{ErrorKind, internal::Protocol};
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, HttpLimits,
     link::{Hello, Link, LinkSender},
     security::tls::{Identity, Listener},

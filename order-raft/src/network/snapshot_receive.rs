@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_server::telemetry::process::require_room;
+use bazaar_runtime::telemetry::process::require_room;
 use openraft::raft::SnapshotResponse;
 
 use super::{messages::SnapshotOffer, raft_peer::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};

@@ -6,7 +6,7 @@ use std::{
     io::{self, Read},
 };
 
-use bazaar_server::link::LinkSender;
+use bazaar_runtime::link::LinkSender;
 use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
-use bazaar_server::{
+use bazaar_runtime::{
     backup::overdue,
     storage::disk::{Disk, Room},
     telemetry::warnings::{self, Topic},

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bazaar_protocol::status::events::{CaughtUp, EventDetails, RaftEvent};
-use bazaar_server::link::isolation;
+use bazaar_runtime::link::isolation;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_server::{offload, ticks};
+use bazaar_runtime::{offload, ticks};
 
 use super::Node;
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bazaar_protocol::api::{Health, ReplicaProblem, Role};
-use bazaar_server::{
+use bazaar_runtime::{
     link::isolation,
     telemetry::warnings::{self, Topic},
 };

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bazaar_server::ticks;
+use bazaar_runtime::ticks;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_server::ticks;
+use bazaar_runtime::ticks;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 

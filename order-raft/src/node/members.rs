@@ -14,7 +14,7 @@ use bazaar_protocol::{
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_server::{CallError, connection::connect};
+use bazaar_runtime::{CallError, connection::connect};
 use futures::future::join_all;
 use openraft::{
     ChangeMembers,

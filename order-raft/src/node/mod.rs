@@ -90,7 +90,7 @@ use bazaar_protocol::{
     query::{Query, QueryResult, TypedQuery},
     status::events::{EventDetails, HealthCheck},
 };
-use bazaar_server::{Caller, RequestContext};
+use bazaar_runtime::{Caller, RequestContext};
 use bazaar_shop::Operation;
 use openraft::{
     async_runtime::watch::{RecvError, WatchReceiver},

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bazaar_protocol::ReplicaId;
-use bazaar_server::{
+use bazaar_runtime::{
     telemetry::warnings::{self, Topic},
     ticks,
 };

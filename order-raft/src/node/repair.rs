@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_server::telemetry::process::free_bytes;
+use bazaar_runtime::telemetry::process::free_bytes;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

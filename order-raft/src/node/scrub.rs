@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bazaar_server::offload;
+use bazaar_runtime::offload;
 use tokio::time::sleep;
 
 use super::Node;

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
-use bazaar_server::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
+use bazaar_runtime::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use bazaar_server::ticks;
+use bazaar_runtime::ticks;
 use bazaar_shop::Command;
 
 use super::Node;

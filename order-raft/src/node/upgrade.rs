@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bazaar_server::ticks;
+use bazaar_runtime::ticks;
 use bazaar_shop::{Command, version};
 
 use super::Node;

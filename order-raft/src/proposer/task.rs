@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 
 use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
-use bazaar_server::{RequestContext, telemetry::traces::Span};
+use bazaar_runtime::{RequestContext, telemetry::traces::Span};
 use bazaar_shop::{Command, Operation};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use openraft::errors::{ClientWriteError, RaftError};

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_server::storage::data_dir::{has_marker, write_durably};
+use bazaar_runtime::storage::data_dir::{has_marker, write_durably};
 
 use super::{
     fault::{Fault, FaultKind},

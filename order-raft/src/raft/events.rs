@@ -17,7 +17,7 @@ use bazaar_protocol::{
     api::Role,
     status::events::{EventDetails, RaftEvent},
 };
-use bazaar_server::storage::data_dir::write_durably;
+use bazaar_runtime::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 
 use crate::raft::status::ReplicaStatus;

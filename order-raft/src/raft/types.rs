@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use bazaar_protocol::ReplicaId;
-use bazaar_server::RequestContext;
+use bazaar_runtime::RequestContext;
 use bazaar_shop::{Command, codec, order::Decision, version};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

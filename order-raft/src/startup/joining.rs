@@ -14,7 +14,7 @@ use bazaar_protocol::{
     api::{BootstrapStep, BootstrapView, Data, Health, Role},
     internal::{CatalogHello, ClientHello, JoinReply, JoinRequest, Protocol},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, Auth, HttpLimits, Json, JsonResponse, Tls,
     http::probes::liveness_and_metrics,
     security::{audit::Requester, auth::tokens::Permission, tls::Identity as ProcessIdentity},
@@ -127,7 +127,7 @@ async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
 /// The health of a replica that does not run Raft.
 pub(crate) fn empty_health(id: ReplicaId) -> Health {
     let mut health = Health::new(id, Role::Joining);
-    let warnings = bazaar_server::telemetry::warnings::all();
+    let warnings = bazaar_runtime::telemetry::warnings::all();
     if !warnings.is_empty() {
         health.warnings.insert(format!("replica {id}"), warnings);
     }

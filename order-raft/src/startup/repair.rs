@@ -33,7 +33,7 @@ use bazaar_protocol::{
     internal::{RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, JsonResponse, Tls,
     http::probes::liveness_and_metrics,
     offload,

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
-use bazaar_server::{
+use bazaar_runtime::{
     Auth, HttpLimits, Tls,
     security::tls::Identity as ProcessIdentity,
     serve,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bazaar_server::telemetry::traces::Span;
+use bazaar_runtime::telemetry::traces::Span;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_server::storage::disk::Room;
+use bazaar_runtime::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{

@@ -55,7 +55,7 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_protocol::internal::InventorySnapshot;
-use bazaar_server::process::supervise::AbortOnPanic;
+use bazaar_runtime::process::supervise::AbortOnPanic;
 use bazaar_shop::{
     Operation, Stock, StockName, Timestamp,
     apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals, decide_without_log, rows},

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_server::RequestContext;
+use bazaar_runtime::RequestContext;
 use bazaar_shop::{StockChange, digest::StocksChecksum};
 
 /// The maximum number of stock changes that are kept, counted over all entries.

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_server::storage::data_dir::write_durably;
+use bazaar_runtime::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_server::telemetry::process::require_room;
+use bazaar_runtime::telemetry::process::require_room;
 use bazaar_shop::{
     IdempotencyKey, Order, Stock,
     apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, Totals, rows, sorted},

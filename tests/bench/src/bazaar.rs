@@ -1,7 +1,7 @@
 //! Runs a new cluster of the service, with TLS and tokens.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_client::load::generator::Target;
+use bazaar_cli::load::generator::Target;
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
@@ -9,7 +9,7 @@ use bazaar_harness::{
     wait_until,
 };
 use bazaar_protocol::api::{Data, StockView};
-use bazaar_server::security::{auth::tokens, tls::Connector};
+use bazaar_runtime::security::{auth::tokens, tls::Connector};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 

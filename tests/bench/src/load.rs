@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bazaar_client::load::generator::{Client, Sides, Target, Traffic, Turn, measure, successful};
+use bazaar_cli::load::generator::{Client, Sides, Target, Traffic, Turn, measure, successful};
 use bazaar_protocol::api::Data;
-use bazaar_server::security::tls::Connector;
+use bazaar_runtime::security::tls::Connector;
 use bazaar_shop::StockName;
 use serde::Deserialize;
 use uuid::Uuid;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use bazaar_bench::{args::Args, run::run};
-use bazaar_server::process::{output, start::exit_code};
+use bazaar_runtime::process::{output, start::exit_code};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// One thread, because the kernel kills the children when the thread that started them ends.

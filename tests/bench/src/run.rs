@@ -3,7 +3,7 @@
 use std::{env, fs::File};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_server::process::output::print_line;
+use bazaar_runtime::process::output::print_line;
 
 use crate::{
     args::Args,

@@ -84,7 +84,7 @@ async fn follow(mut response: reqwest::Response, orders: u64) -> Result<Vec<Valu
 async fn the_stream_contains_every_order_once_across_a_failover() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     // Unlike the client of the cluster, this one has no timeout.
-    let client = bazaar_server::security::tls::http_client().build()?;
+    let client = bazaar_runtime::security::tls::http_client().build()?;
     let stream = openapi::open(client.get(format!("{}/orders/stream", cluster.url()))).await?;
     let follower = tokio::spawn(follow(stream, 2 * CLIENTS * TRADES));
     trade(&cluster, "before").await?;

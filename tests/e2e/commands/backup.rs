@@ -48,7 +48,7 @@ async fn trade(cluster: &Cluster, side: &str, keys: &[&str]) -> Result<()> {
 async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let orders = format!("{}/orders", cluster.url());
-    let client = bazaar_server::security::tls::http_client().build()?;
+    let client = bazaar_runtime::security::tls::http_client().build()?;
     let mut open = Followed::of(client.get(format!("{orders}/stream?after=0"))).await?;
     let shown = cluster.start_bazaar("shown", &["orders", "--follow", "--after", "0", "--output", "json"])?;
     trade(&cluster, "buy", &["kept-1", "kept-2"]).await?;

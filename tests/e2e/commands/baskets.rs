@@ -14,7 +14,7 @@ use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Faults, StateDb},
 };
-use bazaar_server::security::auth::tokens::hash;
+use bazaar_runtime::security::auth::tokens::hash;
 use bazaar_shop::{
     Timestamp,
     apply::{Changes, rows},

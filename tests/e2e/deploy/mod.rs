@@ -65,7 +65,7 @@ impl Project {
         let addresses =
             compose.services.keys().cloned().zip(hosts.iter().map(|host| network.address(*host).to_string()));
         let engine = Engine::new(folder.path(), &addresses.collect())?;
-        let client = bazaar_server::security::tls::http_client().build()?;
+        let client = bazaar_runtime::security::tls::http_client().build()?;
         Ok(Self { running: BTreeMap::new(), compose, engine, network, folder, client })
     }
 

@@ -7,7 +7,7 @@ use bazaar_harness::{
     Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, refusal::read_error, wait_until,
 };
 use bazaar_protocol::ErrorKind;
-use bazaar_server::security::tls::Connector;
+use bazaar_runtime::security::tls::Connector;
 use serde_json::{Value, json};
 
 use super::{adapt, block};

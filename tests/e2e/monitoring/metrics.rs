@@ -12,7 +12,7 @@ use bazaar_harness::{
     cluster::{Cluster, Name},
     project,
 };
-use bazaar_server::telemetry::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
+use bazaar_runtime::telemetry::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
 
 type Table = &'static [&'static Metric];
 

@@ -20,7 +20,7 @@ use bazaar_order_raft::{
     raft::types::RaftId,
 };
 use bazaar_protocol::ErrorKind;
-use bazaar_server::{
+use bazaar_runtime::{
     CallError,
     link::Dialer,
     security::tls::{Connector, Identity, Stream},
@@ -295,7 +295,7 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     add_paths(&project().join(source).join("src"), &Regex::new(r#""(/[\w/.{}*-]*)""#)?, &mut paths)?;
     // Shared code also mentions paths of other programs, which a route with a parameter would answer.
     add_paths(
-        &project().join("common/server/src"),
+        &project().join("common/runtime/src"),
         &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,
         &mut paths,
     )?;

@@ -14,7 +14,7 @@ use bazaar_protocol::{
     ErrorKind,
     internal::{ClientHello, ToReplica},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     CallError,
     link::Dialer,
     security::tls::{Connector, Identity},
@@ -96,7 +96,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
     read_error(link, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
     // Clients need no certificate, but must know the authority.
-    let without = bazaar_server::security::tls::http_client().build()?;
+    let without = bazaar_runtime::security::tls::http_client().build()?;
     check_reason(&format!("{:?}", without.get(format!("{}/stocks/S1", cluster.url())).send().await), "UnknownIssuer")?;
     let url = cluster.url();
     // In a folder without a configuration that names the authority.

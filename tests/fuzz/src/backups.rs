@@ -9,7 +9,7 @@ use std::{
 
 use arbitrary::{Result, Unstructured};
 use bazaar_order_raft::snapshot_dir::{SnapshotFile, check_manifest};
-use bazaar_server::backup::{Archive, ArchiveError, Files, MAGIC, Manifest, Sink, Verified, read_archive};
+use bazaar_runtime::backup::{Archive, ArchiveError, Files, MAGIC, Manifest, Sink, Verified, read_archive};
 
 use super::{selected, with_selector};
 

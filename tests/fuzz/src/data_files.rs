@@ -15,7 +15,7 @@ use bazaar_order_raft::{
     state_machine::snapshot::Generations,
 };
 use bazaar_protocol::api::{BootstrapPlan, InitialMember};
-use bazaar_server::storage::data_dir::DataDir;
+use bazaar_runtime::storage::data_dir::DataDir;
 use tempfile::TempDir;
 
 use super::{member, selected, with_selector};

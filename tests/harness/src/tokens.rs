@@ -1,7 +1,7 @@
 //! Tokens with every kind of permission.
 
 use anyhow::Result;
-use bazaar_server::security::auth::tokens::hash;
+use bazaar_runtime::security::auth::tokens::hash;
 use tempfile::TempDir;
 
 /// Writes a token file in which each token is its own name. Returns the configuration lines that use it.

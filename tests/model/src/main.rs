@@ -13,7 +13,7 @@ use bazaar_model::{
     search::{Order, Report, search},
     trace::describe_bounds,
 };
-use bazaar_server::process::output::{self, print_line};
+use bazaar_runtime::process::output::{self, print_line};
 use clap::{Parser, ValueEnum};
 
 /// Search the lease protocol for stale lookups, in every order of events within the bounds.

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_server::process::{
+use bazaar_runtime::process::{
     output::{self, print_line},
     start::exit_code,
 };

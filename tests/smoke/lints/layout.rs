@@ -15,7 +15,7 @@ const CRATES: [&str; 8] = [
     "client/cli",
     "client/rust",
     "common/protocol",
-    "common/server",
+    "common/runtime",
     "common/shop",
     "frontend",
     "order-raft",

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, TlsConfig},
     connection::is_exposed,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Caller, SecurityArgs,
     client::UserToken,
     security::tls::{Connector, Identity},

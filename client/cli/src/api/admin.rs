@@ -14,7 +14,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
     status::raft_view::{EntryView, RaftView, SnapshotStart},
 };
-use bazaar_server::{Caller, dns};
+use bazaar_runtime::{Caller, dns};
 use bazaar_shop::Listing;
 use futures::future::join_all;
 use reqwest::Response;

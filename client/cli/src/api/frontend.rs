@@ -6,7 +6,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{api::OrderView, limits::PAGE_ORDERS_MAX};
-use bazaar_server::{Caller, dns};
+use bazaar_runtime::{Caller, dns};
 use bazaar_shop::{AccountId, StockName};
 use futures::FutureExt;
 use reqwest::{RequestBuilder, Url};

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Context, Result};
 use bazaar_protocol::config::parse_toml;
-use bazaar_server::process::start::read_config_file;
+use bazaar_runtime::process::start::read_config_file;
 use serde::Deserialize;
 
 /// The name of the file, in the folder of `cluster.toml`.

@@ -1,6 +1,6 @@
 //! Extends clap: every flag gets an environment variable, and usage errors can be printed as JSON.
 
-use bazaar_server::process::output;
+use bazaar_runtime::process::output;
 use clap::{
     Arg, ArgAction, Command, Error, FromArgMatches,
     builder::FalseyValueParser,

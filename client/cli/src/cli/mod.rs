@@ -15,7 +15,7 @@ pub mod manual;
 use std::{io, path::Path, process::ExitCode};
 
 use anyhow::{Context as _, Result};
-use bazaar_server::process::output;
+use bazaar_runtime::process::output;
 use bazaar_shop::{AccountId, Side};
 use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};

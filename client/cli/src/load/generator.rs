@@ -19,7 +19,7 @@ use bazaar_protocol::{
     api::{ErrorBody, headers::IDEMPOTENCY_KEY},
     text::url_encoded,
 };
-use bazaar_server::{connection::Connection, security::tls::Connector};
+use bazaar_runtime::{connection::Connection, security::tls::Connector};
 use bazaar_shop::{Side, StockName};
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};

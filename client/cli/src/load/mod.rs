@@ -53,7 +53,7 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use bazaar_protocol::status::failover::UnixMs;
-use bazaar_server::process::open_files;
+use bazaar_runtime::process::open_files;
 use bazaar_shop::StockName;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bazaar_server::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
+use bazaar_runtime::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
 use tokio::time::{Instant, sleep};
 
 use super::{names::Name, process::Running};

@@ -1,6 +1,6 @@
 //! `bazaar cluster isolate` and `bazaar cluster heal`: they simulate a network partition.
 //!
-//! The command sends the replica a signal. The replica then cuts its own links (`bazaar_server::link::isolation`), and
+//! The command sends the replica a signal. The replica then cuts its own links (`bazaar_runtime::link::isolation`), and
 //! reports that in its health. The command stores nothing, so it can never believe that a restarted replica is still
 //! isolated.
 

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, fmt, str::FromStr};
 
 use bazaar_protocol::{Address, ReplicaId, config::ClusterConfig};
-use bazaar_server::parse_listener;
+use bazaar_runtime::parse_listener;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The most frontends that a local cluster can have. The ports of further frontends would collide with those of the

@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::process::start::read_config_file;
+use bazaar_runtime::process::start::read_config_file;
 use futures::future::try_join_all;
 use tokio::{
     process::Command,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_server::process::output::is_dumb_terminal;
+use bazaar_runtime::process::output::is_dumb_terminal;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
@@ -21,7 +21,7 @@ use crate::{
     system::ignores_hangup,
 };
 
-pub use bazaar_server::process::output::print_line;
+pub use bazaar_runtime::process::output::print_line;
 
 /// How often a live line is redrawn.
 const TICK: Duration = Duration::from_millis(200);
@@ -69,7 +69,7 @@ impl Colour {
 /// Writes an error to standard error, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
     match format {
-        Format::Table => bazaar_server::process::output::print_error(error),
+        Format::Table => bazaar_runtime::process::output::print_error(error),
         Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
     }
 }

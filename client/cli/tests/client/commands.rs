@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use bazaar_client::{commands::experiments::sweep::report::SweepReport, load::report::Request};
+use bazaar_cli::{commands::experiments::sweep::report::SweepReport, load::report::Request};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 

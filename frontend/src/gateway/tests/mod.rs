@@ -9,7 +9,7 @@ use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
     query::{OrderByNumber, Query, QueryResult, TypedQuery},
 };
-use bazaar_server::CallError;
+use bazaar_runtime::CallError;
 use bazaar_shop::{Cents, IdempotencyKey, Operation, Outcome, Quantity, Side, StockName, Trade, order::Decision};
 
 use super::{

@@ -5,7 +5,7 @@ use bazaar_protocol::{
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
     query::{OrdersAfter, Page},
 };
-use bazaar_server::{Clock, link::replicas::Replicas, security::tls::Connector};
+use bazaar_runtime::{Clock, link::replicas::Replicas, security::tls::Connector};
 use bazaar_shop::{
     limits::BASKET_LINES_MAX,
     operation::{Actor, BasketAction, BasketRequest},

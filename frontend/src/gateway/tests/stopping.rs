@@ -1,7 +1,7 @@
 //! What the handle answers when the gateway's task ends.
 
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::{http::fair::Pool, link::replicas::Replicas, security::tls::Connector};
+use bazaar_runtime::{http::fair::Pool, link::replicas::Replicas, security::tls::Connector};
 use tokio::sync::mpsc;
 
 use super::*;

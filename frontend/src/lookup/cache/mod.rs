@@ -29,7 +29,7 @@ use bazaar_protocol::{
     api::{Data, StockView},
     internal::{InvalidatedStocks, PREFETCHES_MAX},
 };
-use bazaar_server::http::json_line;
+use bazaar_runtime::http::json_line;
 use bazaar_shop::{Stock, StockName, limits::STOCKS_MAX};
 use bytes::Bytes;
 use lru::LruCache;

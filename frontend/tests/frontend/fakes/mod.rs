@@ -33,7 +33,7 @@ use bazaar_protocol::{
     limits::READS_ORDERS_MAX,
     query::{Query, QueryResult},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, HttpLimits, RequestId,
     link::{Hello, LinkSender},
     process::{open_files, start::Replaced},
@@ -242,7 +242,7 @@ async fn start_frontend(options: Options, config: Arc<ClusterConfig>, shared: Ar
     let admin = address(&listeners.admin);
     let shutdown = CancellationToken::new();
     let frontend = tokio::spawn(run(options, listeners, Arc::clone(&config), shutdown.clone()));
-    let client = bazaar_server::security::tls::http_client().build().unwrap();
+    let client = bazaar_runtime::security::tls::http_client().build().unwrap();
     Bazaar { shared, public, internal, admin, client, shutdown, frontend, config }
 }
 
@@ -255,7 +255,7 @@ pub(crate) async fn bind() -> TcpListener {
 async fn serve(routes: Router) -> SocketAddr {
     let listener = bind().await;
     let address = listener.local_addr().unwrap();
-    tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     address
 }
 
@@ -418,7 +418,7 @@ async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
 
 async fn catalog_list(
     State(shared): State<Arc<Shared>>,
-    bazaar_server::Query(query): bazaar_server::Query<StockPageQuery>,
+    bazaar_runtime::Query(query): bazaar_runtime::Query<StockPageQuery>,
 ) -> Result<Response, ApiFailure> {
     let world = shared.world();
     world.serving().check()?;

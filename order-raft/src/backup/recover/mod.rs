@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig};
-use bazaar_server::{
+use bazaar_runtime::{
     backup::{Recovered, RecoverySource},
     storage::data_dir::{DataDir, has_marker},
 };

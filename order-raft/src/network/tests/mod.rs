@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_server::{
+use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration}
 
 use anyhow::{Result, bail};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::{Clock, security::tls::Connector};
+use bazaar_runtime::{Clock, security::tls::Connector};
 use openraft::{
     RaftNetworkFactory,
     raft::{
@@ -139,7 +139,7 @@ impl TestServer {
 
     pub(super) async fn start_at(address: SocketAddr, peer: TestPeer) -> Self {
         // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
-        bazaar_server::process::open_files::raise_limit(0).unwrap();
+        bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let incoming = TempDir::new().unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use bazaar_protocol::config::{AuthConfig, TlsConfig};
-use bazaar_server::{
+use bazaar_runtime::{
     CallError,
     link::Dialer,
     security::{

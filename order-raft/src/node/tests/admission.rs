@@ -3,7 +3,7 @@
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 use bazaar_protocol::{internal::ClientHello, query::OrderByNumber};
-use bazaar_server::{
+use bazaar_runtime::{
     link::Dialer,
     security::tls::{self, Connector},
 };

@@ -4,7 +4,7 @@ use bazaar_protocol::{
     LogPosition,
     internal::{Announcement, CatalogHello, CatalogToReplica, PublishBatch, PublishReply, ReplicaToCatalog},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     CallError,
     link::{Dialer, Link},
     security::tls::{self, Connector},

@@ -4,7 +4,7 @@ use bazaar_protocol::{
     api::{BootstrapPlan, BootstrapStep, MemberChange},
     internal::JoinRequest,
 };
-use bazaar_server::CallError;
+use bazaar_runtime::CallError;
 use serde_json::Value;
 
 use super::{
@@ -53,7 +53,7 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
     };
 
     let closed = "127.0.0.1:1";
-    let why = bazaar_server::connection::connect(closed).await.map(drop).unwrap_err();
+    let why = bazaar_runtime::connection::connect(closed).await.map(drop).unwrap_err();
     let text =
         format!("cannot add replica 4: the leader (replica 9) cannot connect to its peers address {closed}: {why}");
     cluster.refuses(add(4, closed, &willing), conflict(text)).await;

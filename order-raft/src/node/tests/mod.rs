@@ -14,7 +14,7 @@ mod release;
 use std::{fmt::Debug, net::SocketAddr, pin::Pin};
 
 use anyhow::{Result, bail};
-use bazaar_server::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
+use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
 use futures::future::join_all;
 use openraft::raft::{
@@ -173,7 +173,7 @@ impl Cluster {
     /// Returns once the leader has listed a million units of the stock A, and has released that entry.
     pub(crate) async fn start(followers: u64) -> Self {
         // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
-        bazaar_server::process::open_files::raise_limit(0).unwrap();
+        bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let [service, peers, admin] = [listen().await, listen().await, listen().await];
         let section = |id, [service, peers, admin]: [SocketAddr; 3]| {
             format!("[[replica]]\nid = {id}\nservice = '{service}'\npeers = '{peers}'\nadmin = '{admin}'\n")

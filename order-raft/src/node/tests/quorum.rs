@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use bazaar_protocol::{api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
-use bazaar_server::{
+use bazaar_runtime::{
     CallError,
     link::Dialer,
     security::tls::{self, Connector},

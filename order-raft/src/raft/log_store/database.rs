@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bazaar_server::{
+use bazaar_runtime::{
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
 };

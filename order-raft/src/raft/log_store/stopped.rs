@@ -5,7 +5,7 @@ use std::{io, path::Path};
 
 use anyhow::Result;
 use bazaar_protocol::status::raft_view::{StoppedEntry, StoppedLog, StoppedVote};
-use bazaar_server::storage::data_dir::DataDir;
+use bazaar_runtime::storage::data_dir::DataDir;
 
 use super::{
     LogOwner, check_complete,

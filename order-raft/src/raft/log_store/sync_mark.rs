@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_server::storage::data_dir::write_durably;
+use bazaar_runtime::storage::data_dir::write_durably;
 use bazaar_shop::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

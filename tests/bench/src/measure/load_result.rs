@@ -1,6 +1,6 @@
 //! The result of one run of a load generator.
 
-use bazaar_client::load::generator::Measurement;
+use bazaar_cli::load::generator::Measurement;
 use serde::Serialize;
 
 /// The figures of a run in which every operation succeeded.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_client::load::generator::Target;
+use bazaar_cli::load::generator::Target;
 use bazaar_harness::{
     faults::zones::NearPort,
     ports::Ports,
@@ -17,7 +17,7 @@ use bazaar_harness::{
     wait::POLL_INTERVAL,
     wait_until,
 };
-use bazaar_server::security::tls::Connector;
+use bazaar_runtime::security::tls::Connector;
 use tempfile::TempDir;
 
 use super::{pgbench, script};

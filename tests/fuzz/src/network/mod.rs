@@ -16,7 +16,7 @@ use bazaar_order_raft::{
     snapshot_dir::SnapshotFile,
 };
 use bazaar_protocol::internal::ReplyTo;
-use bazaar_server::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
+use bazaar_runtime::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
 use bazaar_shop::{Timestamp, codec};
 use bytes::BytesMut;
 use openraft::{

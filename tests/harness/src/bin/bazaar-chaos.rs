@@ -13,7 +13,7 @@ use bazaar_harness::{
     cluster::FRONTENDS_MAX,
     process::interrupted,
 };
-use bazaar_server::process::{
+use bazaar_runtime::process::{
     output::{self, print_line},
     start::exit_code,
 };

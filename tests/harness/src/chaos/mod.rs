@@ -19,7 +19,7 @@ mod spare;
 use std::{collections::BTreeSet, fs, mem, path::Path, time::Instant};
 
 use anyhow::{Context, Result, bail};
-use bazaar_server::process::output::print_line;
+use bazaar_runtime::process::output::print_line;
 use rand::{
     RngExt, SeedableRng,
     rngs::StdRng,

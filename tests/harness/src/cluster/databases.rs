@@ -7,7 +7,7 @@ use bazaar_order_raft::state_machine::{
 };
 
 use super::{Cluster, Name, REPLICAS};
-use bazaar_server::process::output::print_line;
+use bazaar_runtime::process::output::print_line;
 
 use crate::wait_until;
 

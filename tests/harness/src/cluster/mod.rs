@@ -193,7 +193,7 @@ impl Cluster {
     pub fn prepare(extra_config: &str) -> Result<Self> {
         let folder = TempDir::new().context("cannot create a temporary folder")?;
         let ports = Ports::take()?;
-        let client = bazaar_server::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
+        let client = bazaar_runtime::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let extra_config = extra_config.to_owned();
         let processes = BTreeMap::new();
         let network = None;

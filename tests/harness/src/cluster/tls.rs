@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_server::security::{auth::tokens::hash, tls::Connector};
+use bazaar_runtime::security::{auth::tokens::hash, tls::Connector};
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 
 use super::{Cluster, Name, REPLICAS, REQUEST_TIMEOUT};

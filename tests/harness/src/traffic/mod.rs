@@ -19,7 +19,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_oracle::CommittedLog;
-use bazaar_server::process::output::print_line;
+use bazaar_runtime::process::output::print_line;
 use reqwest::RequestBuilder;
 use tokio::{task::JoinSet, time::timeout};
 

@@ -123,7 +123,7 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Creates a recorder with an empty history and no endpoint.
     pub(super) fn new() -> Result<Self> {
-        Ok(Self::with_client(bazaar_server::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?))
+        Ok(Self::with_client(bazaar_runtime::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?))
     }
 
     /// Like [`Self::new`], with a client that has certificates or a token.

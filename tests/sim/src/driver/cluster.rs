@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use bazaar_oracle::CommittedLog;
 use bazaar_protocol::api::{Health, Role};
-use bazaar_server::security::{auth::tokens::hash, tls::Connector};
+use bazaar_runtime::security::{auth::tokens::hash, tls::Connector};
 use futures::future::{join_all, try_join_all};
 use reqwest::{
     Client,

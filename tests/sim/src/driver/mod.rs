@@ -27,7 +27,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_server::process::output::print_line;
+use bazaar_runtime::process::output::print_line;
 use clap::ValueEnum;
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};

@@ -172,7 +172,7 @@ mod tests {
         forget(listener.local_addr()?);
         let url = format!("http://{}/made-up", listener.local_addr()?);
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        let request = bazaar_server::security::tls::http_client().build()?.get(url);
+        let request = bazaar_runtime::security::tls::http_client().build()?.get(url);
         send(match token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -201,7 +201,7 @@ mod tests {
         let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
         forget(socket.local_addr().unwrap());
         let url: Url = format!("http://{}/stocks", socket.local_addr().unwrap()).parse().unwrap();
-        let client = bazaar_server::security::tls::http_client().build().unwrap();
+        let client = bazaar_runtime::security::tls::http_client().build().unwrap();
         let request = SentRequest { client, method: Method::GET, url, authorization: None };
         assert!(request.check(StatusCode::OK, &HeaderMap::new(), b"").await.is_ok());
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
-use bazaar_server::process::open_files;
+use bazaar_runtime::process::open_files;
 use bazaar_shop::StockName;
 use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
 use http::header::AUTHORIZATION;

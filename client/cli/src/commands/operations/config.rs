@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::security::auth::check_file;
+use bazaar_runtime::security::auth::check_file;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

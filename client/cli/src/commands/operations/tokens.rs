@@ -1,7 +1,7 @@
 //! `bazaar tokens`: creates tokens for the file in `[auth]` of the configuration.
 
 use anyhow::Result;
-use bazaar_server::security::auth::tokens::{Permission, Tokens, date_in, hash};
+use bazaar_runtime::security::auth::tokens::{Permission, Tokens, date_in, hash};
 use bazaar_shop::{AccountId, KeyScope};
 use clap::{Args, Subcommand};
 use serde::Serialize;

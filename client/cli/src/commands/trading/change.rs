@@ -5,7 +5,7 @@
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{Attempt, ErrorKind};
-use bazaar_server::process::output;
+use bazaar_runtime::process::output;
 use bazaar_shop::IdempotencyKey;
 use serde::Serialize;
 use stock_bazaar::{Reply, new_key};

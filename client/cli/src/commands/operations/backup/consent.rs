@@ -14,7 +14,7 @@ use bazaar_protocol::{
     api::{Health, Role},
     config::ReadConsistency,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     backup::Restored,
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE},
 };

@@ -33,7 +33,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use bazaar_protocol::ReplicaId;
-use bazaar_server::{
+use bazaar_runtime::{
     backup::{NullSink, STANDARD_STREAM, Verified, open_backup, read_archive},
     storage::data_dir::make_private,
 };

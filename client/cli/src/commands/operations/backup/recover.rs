@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use bazaar_server::backup::Recovered;
+use bazaar_runtime::backup::Recovered;
 use clap::Args;
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bazaar_server::backup::Restored;
+use bazaar_runtime::backup::Restored;
 use clap::Args;
 use serde::Serialize;
 

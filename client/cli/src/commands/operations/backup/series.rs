@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use bazaar_server::{
+use bazaar_runtime::{
     backup::{Manifest, read_manifest},
     storage::disk::has_room_for_replica,
 };

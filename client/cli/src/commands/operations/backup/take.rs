@@ -18,7 +18,7 @@ use bazaar_protocol::{
     api::{Health, Role},
     config::ClusterConfig,
 };
-use bazaar_server::{
+use bazaar_runtime::{
     Caller,
     backup::{ArchiveError, NullSink, Verified, read_archive},
 };
@@ -289,7 +289,7 @@ mod tests {
 
     use axum::{Router, body::Body, http::StatusCode, routing::get};
     use bazaar_protocol::{Address, api::Data, config::ReplicaConfig};
-    use bazaar_server::{
+    use bazaar_runtime::{
         backup::{Archive, Manifest},
         storage::snapshot_dir::SnapshotDir,
     };

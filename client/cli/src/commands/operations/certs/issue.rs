@@ -14,7 +14,7 @@ use rcgen::{
 use x509_parser::parse_x509_certificate;
 
 use super::Subject;
-use bazaar_server::security::tls::hosts::names_of;
+use bazaar_runtime::security::tls::hosts::names_of;
 
 /// The common name of every authority that this program creates. Only their keys tell two authorities apart.
 const NAME: &str = "stock bazaar authority";

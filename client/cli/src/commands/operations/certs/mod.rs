@@ -43,7 +43,7 @@ use std::{
 
 use anyhow::{Result, anyhow, bail};
 use bazaar_protocol::{Address, config::ClusterConfig};
-use bazaar_server::security::tls::Identity;
+use bazaar_runtime::security::tls::Identity;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_server::security::tls::expiry;
+use bazaar_runtime::security::tls::expiry;
 use serde::Serialize;
 
 use super::AUTHORITY_KEY;

@@ -2,7 +2,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, anyhow};
 use bazaar_protocol::config::TlsConfig;
-use bazaar_server::{
+use bazaar_runtime::{
     Tls,
     security::tls::{Connector, Peer},
 };

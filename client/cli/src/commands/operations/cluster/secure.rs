@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_server::security::auth::tokens::Permission;
+use bazaar_runtime::security::auth::tokens::Permission;
 use bazaar_shop::KeyScope;
 
 use crate::{

@@ -12,7 +12,7 @@ use bazaar_protocol::{
     Address, ReplicaId,
     config::{ClusterConfig, ReplicaConfig, stocks_file::parse_stocks},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     process::start::{read_cluster_config, read_config_file},
     security::{
         auth::tokens::{Tokens, hash},

@@ -29,7 +29,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_protocol::Address;
-use bazaar_server::security::auth::tokens::Permission;
+use bazaar_runtime::security::auth::tokens::Permission;
 use bazaar_shop::KeyScope;
 use clap::Args;
 use serde::Serialize;

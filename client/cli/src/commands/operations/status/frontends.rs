@@ -1,7 +1,7 @@
 //! The frontends in the status: those that the cluster knows, and those that the operator names.
 
 use bazaar_protocol::{ErrorKind, status::health::FrontendReport};
-use bazaar_server::Caller;
+use bazaar_runtime::Caller;
 use serde::Serialize;
 
 use super::outage::{Outage, outage, reason};

@@ -11,7 +11,7 @@ use bazaar_protocol::{
         health::{Absence, ReplicaReport, newest_leader, voters},
     },
 };
-use bazaar_server::Caller;
+use bazaar_runtime::Caller;
 use futures::future::{join_all, join4};
 
 use super::{

@@ -102,7 +102,7 @@ impl Serialize for Step {
 /// Returns one line for each distinct warning, which begins with the processes that give the warning. Every replica
 /// passes on the warnings of the frontends and the catalog, so the reports contain duplicates.
 pub(super) fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
-    let own = BTreeMap::from([("this command".to_owned(), bazaar_server::telemetry::warnings::all())]);
+    let own = BTreeMap::from([("this command".to_owned(), bazaar_runtime::telemetry::warnings::all())]);
     let heard = healths(reports).flat_map(|health| &health.warnings);
     let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (process, texts) in heard.chain(&own) {

@@ -20,7 +20,7 @@ use bazaar_protocol::{
         stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
 };
-use bazaar_server::Caller;
+use bazaar_runtime::Caller;
 use bazaar_shop::{
     Cents, Listing, ListingChange, Reference, Stock, StockName,
     inventory::decide_listing,

@@ -6,7 +6,7 @@ use axum::{
     Router,
     routing::{get, post},
 };
-use bazaar_server::{HttpLimits, Payload, serve};
+use bazaar_runtime::{HttpLimits, Payload, serve};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpSocket, TcpStream},

@@ -195,7 +195,7 @@ pub fn begin(tables: &[&[&'static Metric]]) {
 /// Declares a static [`Metric`] for each row, and a table of all rows.
 ///
 /// ```
-/// bazaar_server::metric_table! {
+/// bazaar_runtime::metric_table! {
 ///     /// The metrics of the shop.
 ///     METRICS {
 ///         SALES: counter_named "shop_sales_total" ["kind"] "Items sold, by kind.";

@@ -4,7 +4,7 @@ use std::fs;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use bazaar_protocol::{ErrorKind, config::AuthConfig};
-use bazaar_server::{
+use bazaar_runtime::{
     Auth,
     security::auth::tokens::{self, Permission, Tokens},
 };

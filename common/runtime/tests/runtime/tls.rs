@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use axum::{Router, routing::get};
 use bazaar_protocol::{CommitStatus, config::TlsConfig};
-use bazaar_server::{
+use bazaar_runtime::{
     CallError, HttpLimits, JsonResponse, Tls,
     security::tls::{Connector, Identity},
     serve,
@@ -278,7 +278,7 @@ async fn a_reload_gives_up_no_host() {
     folder.sign("catalog", &["catalog.bazaar.internal", "192.0.2.1"]);
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok());
-    let warnings = bazaar_server::telemetry::warnings::all();
+    let warnings = bazaar_runtime::telemetry::warnings::all();
     assert!(warnings.iter().any(|text| text.contains("it is not valid for 127.0.0.1")), "{warnings:?}");
 }
 

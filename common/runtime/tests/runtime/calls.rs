@@ -8,7 +8,7 @@ use bazaar_protocol::{
     api::ErrorBody,
     internal::{ClientHello, Protocol},
 };
-use bazaar_server::{
+use bazaar_runtime::{
     ApiFailure, CallError, Caller, HttpLimits,
     link::{Dialer, Hello},
     security::tls::{Connector, Identity},
@@ -143,7 +143,7 @@ async fn replica(id: u64, cluster: &'static str) -> String {
         Ok::<_, ApiFailure>(response)
     };
     let routes = Router::new().route(ClientHello::PATH, get(accept));
-    tokio::spawn(bazaar_server::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     address
 }
 
