@@ -13,7 +13,7 @@ use bazaar_shop::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{catalog::Catalog, leader, ledger::Serving};
+use crate::{catalog::Catalog, leader, mirror::Serving};
 
 /// The largest number of stocks that one request lists.
 const CHUNK_LISTINGS_MAX: usize = 1_000;

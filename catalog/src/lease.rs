@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     catalog::{Catalog, Published},
-    ledger::Serving,
+    mirror::Serving,
 };
 
 /// Waits until the cluster is known, and then keeps a link to every replica. It also runs the catalog's timer.

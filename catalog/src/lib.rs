@@ -7,8 +7,8 @@
 //!
 //! # How the parts work together
 //!
-//! - [`ledger`] has the copy of the stocks and all lease rules, without I/O.
-//! - `catalog` puts locks, tasks and timers around the ledger, and serves the links of the frontends.
+//! - [`mirror`] has the copy of the stocks and all lease rules, without I/O.
+//! - `catalog` puts locks, tasks and timers around the mirror, and serves the links of the frontends.
 //! - `lease` keeps a link to every replica. The leader's changes and grants arrive there.
 //! - [`store`] keeps the copy on disk, so that a restart seldom needs the whole inventory from the leader.
 //! - `http` is the listener. `leader` sends changes of stocks to the order leader, both those of operators and those
@@ -36,7 +36,7 @@
 //!
 //! # Where to begin reading
 //!
-//! Read the introduction of [`ledger`], and then `Catalog::expose` in `catalog/mod.rs`. [`run`] starts all parts.
+//! Read the introduction of [`mirror`], and then `Catalog::expose` in `catalog/mod.rs`. [`run`] starts all parts.
 
 mod catalog;
 mod cli;
@@ -44,8 +44,8 @@ mod http;
 mod initial;
 mod leader;
 mod lease;
-pub mod ledger;
 pub mod metrics;
+pub mod mirror;
 mod startup;
 pub mod store;
 

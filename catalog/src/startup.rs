@@ -14,9 +14,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     catalog::Catalog,
-    http, initial, lease,
-    ledger::{Change, Ledger},
-    metrics,
+    http, initial, lease, metrics,
+    mirror::{Change, Mirror},
     store::{RocksStore, Store},
 };
 
@@ -54,14 +53,14 @@ pub async fn run(
     let (store, stored) = RocksStore::open(&data.path().join("copy"))?;
     let (cluster, copy) = stored.unzip();
     let clock = Clock::start();
-    let ledger = Ledger::new(config.leases, copy.unwrap_or_default(), clock.now());
-    tracing::info!(applied = ledger.applied(), stocks = ledger.stock_count(), data = %data.path().display(), "catalog starting");
+    let mirror = Mirror::new(config.leases, copy.unwrap_or_default(), clock.now());
+    tracing::info!(applied = mirror.applied(), stocks = mirror.stock_count(), data = %data.path().display(), "catalog starting");
     // A child token, so that a failure stops the catalog's tasks but not the caller's other tasks.
     let shutdown = shutdown.child_token();
     let (fatal, mut failure) = mpsc::channel(1);
     let store = Arc::new(store);
     let catalog =
-        Arc::new(Catalog::new(ledger, clock, config.leases, Arc::clone(&store) as _, shutdown.clone(), fatal.clone()));
+        Arc::new(Catalog::new(mirror, clock, config.leases, Arc::clone(&store) as _, shutdown.clone(), fatal.clone()));
     let replicas = Replicas::new(&config, tls.connector(), cluster.map(Arc::from), None);
 
     let tasks = TaskTracker::new();

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch};
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Change, InventoryCopy, StockUpdate};
+use crate::mirror::{Change, InventoryCopy, StockUpdate};
 
 /// The column family with the stocks, by name.
 const STOCKS: &str = "stocks";

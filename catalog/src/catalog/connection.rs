@@ -12,7 +12,7 @@ use super::{
     Catalog, FRONTENDS_MAX,
     frontends::{Location, count_refusal},
 };
-use crate::ledger::CacheId;
+use crate::mirror::CacheId;
 
 type FrontendLink = Link<CatalogToFrontend, FrontendToCatalog>;
 
@@ -27,8 +27,8 @@ impl Catalog {
             ApiError::new(ErrorKind::Overloaded, format!("{FRONTENDS_MAX} frontends are connected already; stop one"))
         })?;
         let location = Location { public: hello.public, host: Client::current() };
-        let cache = self.update(|ledger, frontends, now| {
-            let cache = ledger.connect();
+        let cache = self.update(|mirror, frontends, now| {
+            let cache = mirror.connect();
             frontends.connect(cache, hello.incarnation, location, link.sender(), now);
             cache
         });
@@ -41,7 +41,7 @@ impl Catalog {
                     break;
                 }
             }
-            catalog.update(|ledger, _, _| ledger.disconnect(cache));
+            catalog.update(|mirror, _, _| mirror.disconnect(cache));
             drop(permit);
         }));
         Ok(())
@@ -50,21 +50,21 @@ impl Catalog {
     /// Handles one message from a frontend. Returns `false` if the link must close, because the frontend leaves or has
     /// exceeded a limit.
     ///
-    /// The response is queued while the ledger is locked. Otherwise an invalidation could overtake a response with the
+    /// The response is queued while the mirror is locked. Otherwise an invalidation could overtake a response with the
     /// old value, and the frontend would cache that value afterwards.
     fn handle(&self, cache: CacheId, link: &FrontendLink, message: FrontendToCatalog) -> bool {
-        self.update(|ledger, frontends, now| match message {
+        self.update(|mirror, frontends, now| match message {
             FrontendToCatalog::Renew { asked_at, wants_lease } => {
                 let is_admitted = frontends.admits(cache, now);
-                let lease = if wants_lease && is_admitted { ledger.renew(cache, now) } else { None };
-                link.offer(&CatalogToFrontend::Renewed { asked_at, lease, serving: ledger.serving(now) });
+                let lease = if wants_lease && is_admitted { mirror.renew(cache, now) } else { None };
+                link.offer(&CatalogToFrontend::Renewed { asked_at, lease, serving: mirror.serving(now) });
                 true
             }
             FrontendToCatalog::Acknowledge { prefetch } if prefetch.len() <= PREFETCHES_MAX => {
-                ledger.acknowledge(cache, prefetch);
+                mirror.acknowledge(cache, prefetch);
                 // The new values are usually sent later, when the change is exposed. If this acknowledgement is late
                 // and the change is exposed already, they are sent now.
-                self.send_due(ledger, frontends, now);
+                self.send_due(mirror, frontends, now);
                 self.acks_changed.notify_one();
                 true
             }
@@ -72,14 +72,14 @@ impl Catalog {
                 // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
                 let may_cache = !frontends.is_suspended(cache);
                 let read =
-                    |fetch: Fetch| ledger.fetch(cache, Fetch { for_cache: fetch.for_cache && may_cache, ..fetch }, now);
+                    |fetch: Fetch| mirror.fetch(cache, Fetch { for_cache: fetch.for_cache && may_cache, ..fetch }, now);
                 let readings: Vec<_> = fetches.into_iter().map(read).collect();
                 readings.iter().for_each(|reading| count_refusal(reading.serving));
                 link.send(&CatalogToFrontend::Fetched(readings), None);
                 true
             }
             FrontendToCatalog::Leave => {
-                ledger.leave(cache);
+                mirror.leave(cache);
                 frontends.leave(cache);
                 self.acks_changed.notify_one();
                 false

@@ -1,7 +1,7 @@
 //! Keeps the link of each frontend, and measures how long each frontend has delayed trades. A frontend that delays them
 //! too much gets no lease for a while (lease rule R10).
 //!
-//! The leases themselves are in the ledger, and do not depend on anything here. In particular, a closed link ends no
+//! The leases themselves are in the mirror, and do not depend on anything here. In particular, a closed link ends no
 //! lease: the frontend may still be running and using its cache.
 
 use std::{
@@ -20,8 +20,8 @@ use bazaar_protocol::{
 use bazaar_runtime::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
 
 use crate::{
-    ledger::{CacheId, Ledger, Serving},
     metrics,
+    mirror::{CacheId, Mirror, Serving},
 };
 
 /// How long a frontend is remembered after its connection has closed.
@@ -142,22 +142,22 @@ impl Frontends {
 
     /// Sends each frontend the results of its lookups that need not wait any longer, and the new values that it wants to
     /// prefetch.
-    pub(super) fn send_new_values(&self, ledger: &mut Ledger, now: MonotonicTime) {
-        for (cache, readings) in ledger.take_awaited(now) {
+    pub(super) fn send_new_values(&self, mirror: &mut Mirror, now: MonotonicTime) {
+        for (cache, readings) in mirror.take_awaited(now) {
             readings.iter().for_each(|(_, reading)| count_refusal(reading.serving));
             self.send(cache, &CatalogToFrontend::Awaited(readings), None);
         }
-        for (cache, stocks) in ledger.take_prefetches() {
+        for (cache, stocks) in mirror.take_prefetches() {
             self.send(cache, &CatalogToFrontend::Prefetched(stocks), None);
         }
     }
 
     /// Finds the frontends that the pending change no longer waits for, and charges the waiting time to their delay
     /// budgets. Logs a warning if that suspends a frontend.
-    pub(super) fn end_waits(&mut self, ledger: &Ledger, now: MonotonicTime) {
+    pub(super) fn end_waits(&mut self, mirror: &Mirror, now: MonotonicTime) {
         let waited = now.since(self.began_at);
         // Store the caches that are still awaited, and go through those that were awaited at the previous call.
-        for cache in std::mem::replace(&mut self.awaited, ledger.awaited(now)) {
+        for cache in std::mem::replace(&mut self.awaited, mirror.awaited(now)) {
             if self.awaited.contains(&cache) {
                 continue;
             }

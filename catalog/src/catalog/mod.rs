@@ -1,21 +1,21 @@
-//! The running catalog: the locks, tasks and timers around the [`Ledger`], which makes the decisions.
+//! The running catalog: the locks, tasks and timers around the [`Mirror`], which makes the decisions.
 //!
 //! Changes arrive from the leader, while many frontends renew leases and look up stocks. [`Catalog`] is the state that
 //! all these tasks share. Every change takes the same path:
 //!
 //! 1. [`Catalog::publish`] starts a task for the change. The task locks the store, so changes run one at a time.
-//! 2. The ledger checks the change, and the store records it.
-//! 3. [`Catalog::expose`] sends the invalidations, and sleeps until the ledger lets lookups see the new values.
+//! 2. The mirror checks the change, and the store records it.
+//! 3. [`Catalog::expose`] sends the invalidations, and sleeps until the mirror lets lookups see the new values.
 //!
 //! For example, a change of one stock may wait in step 3 for two frontends. Their acknowledgements arrive in
-//! `connection.rs`, which passes them to the ledger and wakes the change. `frontends.rs` then records how long each of
+//! `connection.rs`, which passes them to the mirror and wakes the change. `frontends.rs` then records how long each of
 //! the two has made the change wait.
 //!
 //! If the leader has announced the change, [`Catalog::announce`] has sent the invalidations earlier, and step 3 usually
 //! finds them acknowledged.
 //!
-//! Two invariants hold here. A message for a frontend is queued while the ledger is locked, so frontends see the
-//! ledger's decisions in order. And a change that has begun runs to its end, unless the catalog stops.
+//! Two invariants hold here. A message for a frontend is queued while the mirror is locked, so frontends see the
+//! mirror's decisions in order. And a change that has begun runs to its end, unless the catalog stops.
 //!
 //! Begin reading at [`Catalog::expose`].
 
@@ -52,8 +52,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::frontends::Frontends;
 use crate::{
-    ledger::{Advance, BatchVerdict, Change, Ledger, Serving},
     metrics,
+    mirror::{Advance, BatchVerdict, Change, Mirror, Serving},
     store::Store,
 };
 
@@ -69,10 +69,10 @@ pub(crate) type Published = (PublishReply, Duration);
 /// The state of a running catalog, which the HTTP listener and the background tasks share.
 pub(crate) struct Catalog {
     /// The stocks and the leases. This lock is held only briefly, and never across an await.
-    ledger: RwLock<Ledger>,
+    mirror: RwLock<Mirror>,
     pub(crate) clock: Clock,
     pub(crate) leases: LeaseConfig,
-    /// The links of the frontends. Code that needs both locks takes this one before `ledger`.
+    /// The links of the frontends. Code that needs both locks takes this one before `mirror`.
     frontends: parking_lot::Mutex<Frontends>,
     /// One permit for each connection of a frontend.
     links: Arc<Semaphore>,
@@ -97,7 +97,7 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) fn new(
-        ledger: Ledger,
+        mirror: Mirror,
         clock: Clock,
         leases: LeaseConfig,
         store: Arc<dyn Store>,
@@ -105,7 +105,7 @@ impl Catalog {
         fatal: mpsc::Sender<anyhow::Error>,
     ) -> Self {
         Self {
-            ledger: RwLock::new(ledger),
+            mirror: RwLock::new(mirror),
             clock,
             leases,
             frontends: parking_lot::Mutex::new(Frontends::new(leases)),
@@ -122,54 +122,54 @@ impl Catalog {
         }
     }
 
-    /// Locks the ledger for reading. Read the clock after this call: waiting for the lock takes time, and an earlier
+    /// Locks the mirror for reading. Read the clock after this call: waiting for the lock takes time, and an earlier
     /// time could make an expired lease look valid.
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Ledger> {
-        self.ledger.read()
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Mirror> {
+        self.mirror.read()
     }
 
-    /// Locks the ledger and the frontends, and runs `change` on them. `change` also gets the time at which the locks
+    /// Locks the mirror and the frontends, and runs `change` on them. `change` also gets the time at which the locks
     /// were taken. A panic in `change` aborts the process.
-    fn update<R>(&self, change: impl FnOnce(&mut Ledger, &mut Frontends, MonotonicTime) -> R) -> R {
+    fn update<R>(&self, change: impl FnOnce(&mut Mirror, &mut Frontends, MonotonicTime) -> R) -> R {
         let mut frontends = self.frontends.lock();
-        let mut ledger = self.ledger.write();
+        let mut mirror = self.mirror.write();
         // A half-made change could lose track of a cache. Aborting is safe, because a restarted catalog waits until all
         // earlier leases have ended (lease rule R6).
         let _guard = AbortOnPanic;
-        change(&mut ledger, &mut frontends, self.clock.now())
+        change(&mut mirror, &mut frontends, self.clock.now())
     }
 
     /// Records a lease that the leader has granted. `asked_at` is when the catalog asked for it; the duration of the
     /// lease counts from that time.
     pub(crate) fn lease_granted(&self, asked_at: MonotonicTime, grant: LeaseGrant) {
-        self.update(|ledger, _, now| ledger.lease_granted(asked_at, grant, now));
+        self.update(|mirror, _, now| mirror.lease_granted(asked_at, grant, now));
     }
 
     /// Tells the frontends to drop the stocks that an entry is about to change. `leader` gets a confirmation when they
     /// have done so.
     pub(crate) fn announce(&self, announcement: Announcement, leader: LinkSender<CatalogToReplica>) {
         *self.announcer.lock() = Some(leader);
-        self.update(|ledger, frontends, now| {
+        self.update(|mirror, frontends, now| {
             // No task waits for these acknowledgements, so the span marks only the sending.
-            frontends.invalidate(ledger.announce(announcement));
-            self.send_due(ledger, frontends, now);
+            frontends.invalidate(mirror.announce(announcement));
+            self.send_due(mirror, frontends, now);
         });
     }
 
-    /// Sends what the ledger has held back until now: confirmations to the leader, and new values to the frontends.
-    fn send_due(&self, ledger: &mut Ledger, frontends: &Frontends, now: MonotonicTime) {
+    /// Sends what the mirror has held back until now: confirmations to the leader, and new values to the frontends.
+    fn send_due(&self, mirror: &mut Mirror, frontends: &Frontends, now: MonotonicTime) {
         if let Some(leader) = &*self.announcer.lock() {
-            for announcement in ledger.take_confirmations(now) {
+            for announcement in mirror.take_confirmations(now) {
                 // A confirmation names its term, so one that was meant for an earlier leader does no harm.
                 leader.send(&CatalogToReplica::Confirmed(announcement), None);
             }
         }
-        frontends.send_new_values(ledger, now);
+        frontends.send_new_values(mirror, now);
         self.waits_changed.notify_waiters();
     }
 
     /// Lets a new lookup of the stock `name`, or with `None` of a list, wait for the announced entry that it needs. That
-    /// takes about one lease at most. Returns the entry, which the caller must pass to the ledger when it reads.
+    /// takes about one lease at most. Returns the entry, which the caller must pass to the mirror when it reads.
     pub(crate) async fn await_announced(&self, name: Option<StockName>) -> Option<LogPosition> {
         let entry = self.read().entry_to_await(name)?;
         loop {
@@ -190,10 +190,10 @@ impl Catalog {
 
     /// Forgets old links and expired leases, and updates the delay budgets. Call this once per renewal interval.
     pub(crate) fn tick(&self) {
-        self.update(|ledger, frontends, now| {
+        self.update(|mirror, frontends, now| {
             frontends.tick(now);
-            ledger.tick(now);
-            self.send_due(ledger, frontends, now);
+            mirror.tick(now);
+            self.send_due(mirror, frontends, now);
         });
     }
 
@@ -206,12 +206,12 @@ impl Catalog {
     pub(crate) fn update_gauges(&self) {
         metrics::PUBLISHES_UNDER_WAY.gauge().set((PUBLISHES_MAX - self.publishes.available_permits()) as f64);
         metrics::SUSPENDED_FRONTENDS.gauge().set(self.frontends.lock().suspended() as f64);
-        let ledger = self.read();
-        metrics::APPLIED_INDEX.gauge().set(ledger.applied() as f64);
-        metrics::EXPOSED_INDEX.gauge().set(ledger.exposed() as f64);
-        metrics::STOCKS.gauge().set(ledger.stock_count() as f64);
-        metrics::FRONTENDS.gauge().set(ledger.frontends(self.clock.now()) as f64);
-        let serves = ledger.serving(self.clock.now()) == Serving::Yes;
+        let mirror = self.read();
+        metrics::APPLIED_INDEX.gauge().set(mirror.applied() as f64);
+        metrics::EXPOSED_INDEX.gauge().set(mirror.exposed() as f64);
+        metrics::STOCKS.gauge().set(mirror.stock_count() as f64);
+        metrics::FRONTENDS.gauge().set(mirror.frontends(self.clock.now()) as f64);
+        let serves = mirror.serving(self.clock.now()) == Serving::Yes;
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
 
@@ -255,7 +255,7 @@ impl Catalog {
                 catalog.read().applied()
             );
             warnings::set(Topic::Cluster, "copy", Some(warning));
-            let change = catalog.update(|ledger, _, now| ledger.discard(now));
+            let change = catalog.update(|mirror, _, now| mirror.discard(now));
             store.write(&cluster, &change).map_err(|error| catalog.fail(error.into()))?;
             let waited = catalog.expose(change).await;
             Ok((catalog.reply(), waited))
@@ -295,7 +295,7 @@ impl Catalog {
     async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
-        // Only the task that has locked `store` changes the stocks, so the verdict stays true after the ledger is
+        // Only the task that has locked `store` changes the stocks, so the verdict stays true after the mirror is
         // unlocked.
         let verdict = self.read().check_batch(&batch)?;
         let applied = self.read().applied();
@@ -364,9 +364,9 @@ impl Catalog {
         let started = std::time::Instant::now();
         let mut span = None;
         // Step 1: make the change pending, and send an invalidation to each frontend that may cache its stocks.
-        let waits_for_acks = self.update(|ledger, frontends, now| {
-            span = frontends.invalidate(ledger.begin(change));
-            let awaited = ledger.awaited(now);
+        let waits_for_acks = self.update(|mirror, frontends, now| {
+            span = frontends.invalidate(mirror.begin(change));
+            let awaited = mirror.awaited(now);
             let waits_for_acks = !awaited.is_empty();
             frontends.begin_waits(awaited, now);
             waits_for_acks
@@ -374,10 +374,10 @@ impl Catalog {
         // Step 2: try to expose the change, and sleep until the next acknowledgement or lease end if that fails.
         let mut waited = Duration::ZERO;
         loop {
-            let advance = self.update(|ledger, frontends, now| {
-                let advance = ledger.advance(now);
-                frontends.end_waits(ledger, now);
-                self.send_due(ledger, frontends, now);
+            let advance = self.update(|mirror, frontends, now| {
+                let advance = mirror.advance(now);
+                frontends.end_waits(mirror, now);
+                self.send_due(mirror, frontends, now);
                 advance
             });
             let now = self.clock.now();
@@ -441,7 +441,7 @@ mod tests {
     use bazaar_shop::codec::DecodeError;
 
     use super::*;
-    use crate::{ledger::InventoryCopy, store::StoreError};
+    use crate::{mirror::InventoryCopy, store::StoreError};
 
     struct FullDisk;
 
@@ -471,9 +471,9 @@ mod tests {
     async fn waiting_changes_are_applied_in_order_and_one_too_many_is_refused() {
         let clock = Clock::start();
         let leases = LeaseConfig { ttl_ms: 3, renew_ms: 1, ..LeaseConfig::default() };
-        let ledger = Ledger::new(leases, InventoryCopy::default(), clock.now());
+        let mirror = Mirror::new(leases, InventoryCopy::default(), clock.now());
         let (fatal, _failure) = mpsc::channel(1);
-        let catalog = Arc::new(Catalog::new(ledger, clock, leases, Arc::new(NoDisk), CancellationToken::new(), fatal));
+        let catalog = Arc::new(Catalog::new(mirror, clock, leases, Arc::new(NoDisk), CancellationToken::new(), fatal));
         let publish = |through: u64| {
             catalog.publish(
                 "c1".into(),
@@ -497,12 +497,12 @@ mod tests {
     #[tokio::test]
     async fn no_change_begins_after_the_shutdown() {
         let clock = Clock::start();
-        let ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
+        let mirror = Mirror::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
         let shutdown = CancellationToken::new();
         shutdown.cancel();
         let (fatal, _failure) = mpsc::channel(1);
         let catalog =
-            Arc::new(Catalog::new(ledger, clock, LeaseConfig::default(), Arc::new(FullDisk), shutdown, fatal));
+            Arc::new(Catalog::new(mirror, clock, LeaseConfig::default(), Arc::new(FullDisk), shutdown, fatal));
         // Many times, because `select!` chooses at random unless it is biased.
         for _ in 0..50 {
             let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
@@ -513,10 +513,10 @@ mod tests {
     #[tokio::test]
     async fn a_failed_write_applies_nothing_and_stops_the_catalog() {
         let clock = Clock::start();
-        let ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
+        let mirror = Mirror::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
         let (fatal, mut failure) = mpsc::channel(1);
         let catalog = Arc::new(Catalog::new(
-            ledger,
+            mirror,
             clock,
             LeaseConfig::default(),
             Arc::new(FullDisk),

@@ -24,7 +24,7 @@ use bazaar_shop::{Cents, Rejection, Stock, StockName};
 use serde::{Deserialize, Serialize};
 
 use super::AppState;
-use crate::{ledger::Reading, metrics::REFUSED_LOOKUPS};
+use crate::{metrics::REFUSED_LOOKUPS, mirror::Reading};
 
 const READ_ERRORS: [ErrorKind; 2] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable];
 

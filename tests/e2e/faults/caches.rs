@@ -5,7 +5,7 @@ use std::{fs, path::Path, sync::Arc, time::Instant};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_catalog::{
-    ledger::{Change, StockUpdate},
+    mirror::{Change, StockUpdate},
     store::{RocksStore, Store},
 };
 use bazaar_harness::{

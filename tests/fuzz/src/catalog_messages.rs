@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bazaar_catalog::{
-    ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, StockUpdate},
+    mirror::{Advance, BatchVerdict, Change, InventoryCopy, Mirror, StockUpdate},
     store::CopyOrigin,
 };
 use bazaar_protocol::{
@@ -32,55 +32,55 @@ pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
 
 /// Each message follows one byte for its kind and two bytes for its length.
 fn messages(mut bytes: &[u8]) -> bool {
-    let mut ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
+    let mut mirror = Mirror::new(LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
     let mut accepted = false;
     while let Some((&[kind, high, low], rest)) = bytes.split_first_chunk::<3>()
         && let Some((record, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes([high, low])))
     {
-        accepted |= if kind.is_multiple_of(2) { batch(&mut ledger, record) } else { inventory(&mut ledger, record) };
+        accepted |= if kind.is_multiple_of(2) { batch(&mut mirror, record) } else { inventory(&mut mirror, record) };
         bytes = rest;
     }
     accepted
 }
 
 /// Applies a published batch as the catalog does.
-fn batch(ledger: &mut Ledger, record: &[u8]) -> bool {
+fn batch(mirror: &mut Mirror, record: &[u8]) -> bool {
     let Some(batch) = round_trip::<PublishBatch>(record) else { return false };
-    let before = ledger.applied();
-    let Ok(BatchVerdict::Apply(change)) = ledger.check_batch(&batch) else { return false };
+    let before = mirror.applied();
+    let Ok(BatchVerdict::Apply(change)) = mirror.check_batch(&batch) else { return false };
     assert_eq!(change.through, if batch.previous == before { batch.through } else { before }, "no entry is skipped");
     let StockUpdate::Changed(changed) = change.update.clone() else { panic!("a batch replaces the inventory") };
     for stock in &changed {
-        assert!(ledger.record(stock.name).is_none_or(|own| own.version < stock.version), "versions only grow");
+        assert!(mirror.record(stock.name).is_none_or(|own| own.version < stock.version), "versions only grow");
     }
-    expose(ledger, change);
+    expose(mirror, change);
     for stock in changed {
         let shown = Some(stock).filter(|stock| stock.is_listed());
-        assert_eq!(ledger.stock(stock.name).copied(), shown, "lookups return the published values");
+        assert_eq!(mirror.stock(stock.name).copied(), shown, "lookups return the published values");
     }
     true
 }
 
 /// Replaces the inventory as the catalog does.
-fn inventory(ledger: &mut Ledger, record: &[u8]) -> bool {
+fn inventory(mirror: &mut Mirror, record: &[u8]) -> bool {
     let Some(inventory) = round_trip::<InventorySnapshot>(record) else { return false };
-    if !ledger.accepts_inventory(&inventory).unwrap_or(false) {
+    if !mirror.accepts_inventory(&inventory).unwrap_or(false) {
         return false;
     }
     let stocks: HashMap<_, _> = inventory.stocks.iter().map(|stock| (stock.name, *stock)).collect();
     let listed = stocks.values().filter(|stock| stock.is_listed()).count();
     let index = inventory.index;
-    expose(ledger, inventory.into());
-    assert_eq!((ledger.applied(), ledger.stock_count()), (index, listed));
+    expose(mirror, inventory.into());
+    assert_eq!((mirror.applied(), mirror.stock_count()), (index, listed));
     true
 }
 
 /// No frontend has a lease, so the change is exposed at once.
-fn expose(ledger: &mut Ledger, change: Change) {
+fn expose(mirror: &mut Mirror, change: Change) {
     let through = change.through;
-    assert!(ledger.begin(change).is_empty());
-    assert!(matches!(ledger.advance(NOW), Advance::Exposed(_)));
-    assert_eq!((ledger.applied(), ledger.exposed()), (through, through));
+    assert!(mirror.begin(change).is_empty());
+    assert!(matches!(mirror.advance(NOW), Advance::Exposed(_)));
+    assert_eq!((mirror.applied(), mirror.exposed()), (through, through));
 }
 
 /// One record of each kind, and a sequence of messages: inventories, each followed by the same batch twice.

@@ -126,14 +126,14 @@ fn add_changes(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
             actions.extend((FIRST_INDEX..state.catalog.disk.applied).map(|copy| Action::Restart { copy: Some(copy) }));
         }
     }
-    if state.catalog.ledger.has_pending_change() {
+    if state.catalog.mirror.has_pending_change() {
         actions.push(Action::Expose);
         return;
     }
     if bounds.has_prefetches {
         actions.push(Action::Prefetch);
     }
-    let applied = state.catalog.ledger.applied();
+    let applied = state.catalog.mirror.applied();
     let newest = state.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
     let starts = if bounds.has_misplaced_batches { FIRST_INDEX..=newest } else { applied..=applied };
     for previous in starts {

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use bazaar_catalog::ledger::CacheId;
+use bazaar_catalog::mirror::CacheId;
 use bazaar_protocol::{MonotonicTime, internal::CatalogToFrontend};
 use bazaar_shop::StockName;
 

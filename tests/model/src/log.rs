@@ -1,6 +1,6 @@
 //! An abstract Raft log with committed entries only.
 
-use bazaar_catalog::ledger::InventoryCopy;
+use bazaar_catalog::mirror::InventoryCopy;
 use bazaar_protocol::internal::{InventorySnapshot, PublishBatch};
 use bazaar_shop::{Cents, Stock, StockChange, StockName};
 

@@ -5,7 +5,7 @@
 
 use std::{any::Any, fmt};
 
-use bazaar_catalog::ledger::Serving;
+use bazaar_catalog::mirror::Serving;
 use bazaar_frontend::lookup::cache::Lookup;
 use bazaar_protocol::{LogPosition, MonotonicTime, internal::Announcement};
 
@@ -135,7 +135,7 @@ pub fn observe(state: &mut State, before: &State, record: &mut Record) {
 
 fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
     let from = state.catalog.exposed;
-    let to = state.catalog.ledger.exposed();
+    let to = state.catalog.mirror.exposed();
     if state.spent.crashes == before.spent.crashes && to < from {
         record.fail(Violation::ExposureWentBack { from, to });
     }
@@ -146,7 +146,7 @@ fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
 
 /// Every leader learns at once what the catalog has exposed. Learning it later would only delay answers.
 fn learn_exposure(state: &mut State, record: &mut Record) {
-    let exposed = state.catalog.ledger.reply(state.now(Owner::Catalog)).exposed;
+    let exposed = state.catalog.mirror.reply(state.now(Owner::Catalog)).exposed;
     for replica in 0..state.replicas.len() {
         let known = &state.replicas[replica];
         if known.believes_it_leads() && exposed > known.release.catalog_exposed() {
@@ -174,11 +174,11 @@ fn release_announced(state: &mut State, record: &mut Record) {
 
 /// Checks that no lookup would wait for an entry that cannot arrive any more.
 fn check_waits(state: &State, record: &mut Record) {
-    let ledger = &state.catalog.ledger;
+    let mirror = &state.catalog.mirror;
     let leader = &state.replicas[state.elected_replica];
-    let has_taken_over = !leader.has_dead_link && leader.last_announced.min(ledger.exposed()) >= leader.own_first;
-    for entry in (0..state.stocks()).filter_map(|stock| ledger.entry_to_await(Some(name(stock)))) {
-        if entry.index <= ledger.exposed() || (entry.term < state.term && has_taken_over) {
+    let has_taken_over = !leader.has_dead_link && leader.last_announced.min(mirror.exposed()) >= leader.own_first;
+    for entry in (0..state.stocks()).filter_map(|stock| mirror.entry_to_await(Some(name(stock)))) {
+        if entry.index <= mirror.exposed() || (entry.term < state.term && has_taken_over) {
             record.fail(Violation::EndlessWait(entry));
         }
     }
@@ -187,8 +187,8 @@ fn check_waits(state: &State, record: &mut Record) {
 /// Answers the waiting lookup as soon as the catalog allows it. It need not show what clients have seen meanwhile.
 fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
     let Some(WaitingLookup { stock, entry, shown }) = state.catalog.lookup else { return };
-    let ledger = &state.catalog.ledger;
-    let reading = ledger.peek(name(stock), Some(entry), state.now(Owner::Catalog));
+    let mirror = &state.catalog.mirror;
+    let reading = mirror.peek(name(stock), Some(entry), state.now(Owner::Catalog));
     if matches!(reading.serving, Serving::Awaits(_)) && entry.index <= reading.index {
         record.fail(Violation::EndlessWait(entry));
     }
@@ -198,7 +198,7 @@ fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
         record.fail(Violation::StaleLookup { by, stock, version: read.version, shown });
     }
     record.goals.add(if entry.index > reading.index { Goal::WaitForLostEntryEnded } else { Goal::WaitEnded });
-    if ledger.entry_to_await(Some(name(stock))).is_some() {
+    if mirror.entry_to_await(Some(name(stock))).is_some() {
         record.goals.add(Goal::WaitEndedBeforeNext);
     }
     state.shown.versions[stock] = state.shown.versions[stock].max(read.version);
@@ -258,7 +258,7 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
 fn answer_at_catalog(state: &mut State, record: &mut Record) {
     let now = state.now(Owner::Catalog);
     let catalog = state.catalog.clone();
-    if catalog.ledger.serving(now) != Serving::Yes {
+    if catalog.mirror.serving(now) != Serving::Yes {
         return;
     }
     record.goals.add(Goal::Served);
@@ -266,9 +266,9 @@ fn answer_at_catalog(state: &mut State, record: &mut Record) {
         record.goals.add(Goal::ServedAfterCrash);
     }
     for stock in 0..state.stocks() {
-        let Some(read) = catalog.ledger.stock(name(stock)) else { continue };
+        let Some(read) = catalog.mirror.stock(name(stock)) else { continue };
         // The stock is shown by its own lookup, and by a list.
-        let is_served = |of| catalog.ledger.serving_after(catalog.ledger.entry_to_await(of), now) == Serving::Yes;
+        let is_served = |of| catalog.mirror.serving_after(catalog.mirror.entry_to_await(of), now) == Serving::Yes;
         if !is_served(Some(name(stock))) && !is_served(None) {
             continue;
         }

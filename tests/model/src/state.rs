@@ -5,7 +5,7 @@ use std::{
     rc::Rc,
 };
 
-use bazaar_catalog::ledger::{InventoryCopy, Ledger};
+use bazaar_catalog::mirror::{InventoryCopy, Mirror};
 use bazaar_frontend::lookup::cache::Cache;
 use bazaar_protocol::{LogPosition, MonotonicTime, internal::LeaseGrant};
 
@@ -32,7 +32,7 @@ pub enum Owner {
 
 #[derive(Debug, Clone)]
 pub struct CatalogProcess {
-    pub ledger: Ledger,
+    pub mirror: Mirror,
     pub disk: Rc<InventoryCopy>,
     /// The highest index exposed in this incarnation.
     pub exposed: u64,
@@ -54,8 +54,8 @@ pub struct WaitingLookup {
 }
 
 impl CatalogProcess {
-    pub fn new(ledger: Ledger, disk: Rc<InventoryCopy>) -> Self {
-        Self { exposed: ledger.exposed(), ledger, disk, pending_since: None, late_grants: Vec::new(), lookup: None }
+    pub fn new(mirror: Mirror, disk: Rc<InventoryCopy>) -> Self {
+        Self { exposed: mirror.exposed(), mirror, disk, pending_since: None, late_grants: Vec::new(), lookup: None }
     }
 }
 
@@ -63,7 +63,7 @@ impl Hash for CatalogProcess {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // `applied` determines the content of the disk.
         (self.disk.applied, self.exposed, self.pending_since, &self.late_grants, self.lookup).hash(state);
-        self.ledger.hash(state);
+        self.mirror.hash(state);
     }
 }
 
@@ -121,10 +121,10 @@ impl State {
         // Nobody can notice a wrong copy before the first trade, so clients may see it until then.
         let first_version = if bounds.has_wrong_copy { 0 } else { 1 };
         disk.stocks.values_mut().for_each(|stock| stock.version = first_version);
-        let mut ledger = Ledger::new(leases, disk.clone(), MonotonicTime::ZERO);
-        ledger.forget_past(MonotonicTime::from_millis(START_MILLIS));
+        let mut mirror = Mirror::new(leases, disk.clone(), MonotonicTime::ZERO);
+        mirror.forget_past(MonotonicTime::from_millis(START_MILLIS));
         let frontend =
-            |_| Part::new(Frontend { cache: Cache::new(bounds.cache_size), link: Link::new(ledger.connect()) });
+            |_| Part::new(Frontend { cache: Cache::new(bounds.cache_size), link: Link::new(mirror.connect()) });
         let frontends = (0..bounds.frontends).map(frontend).collect();
         let mut replicas = vec![follower; bounds.replicas];
         replicas[0] = leader;
@@ -133,7 +133,7 @@ impl State {
             term: 1,
             elected_replica: 0,
             replicas,
-            catalog: Part::new(CatalogProcess::new(ledger, Rc::new(disk))),
+            catalog: Part::new(CatalogProcess::new(mirror, Rc::new(disk))),
             frontends,
             shown: Shown { versions: [first_version; STOCKS_MAX], order_index: 0 },
             spent: Spent::default(),

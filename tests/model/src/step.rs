@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Ledger, Serving, StockUpdate};
+use bazaar_catalog::mirror::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Mirror, Serving, StockUpdate};
 use bazaar_frontend::lookup::cache::StockResponse;
 use bazaar_protocol::{
     LogPosition, MonotonicTime,
@@ -98,7 +98,7 @@ impl State {
 
     /// Whether a batch waits for an ack.
     fn waits_for_ack(&self) -> bool {
-        !self.catalog.ledger.awaited(self.now(Owner::Catalog)).is_empty()
+        !self.catalog.mirror.awaited(self.now(Owner::Catalog)).is_empty()
     }
 
     /// Forgets what has expired, so that states that differ only in that become equal.
@@ -108,7 +108,7 @@ impl State {
             self.replica(replica).forget_past(now);
         }
         let now = self.now(Owner::Catalog);
-        self.catalog().ledger.forget_past(now);
+        self.catalog().mirror.forget_past(now);
         self.catalog().late_grants.retain(|(asked_at, grant)| asked_at.plus(grant.duration) > now);
         for frontend in 0..self.frontends.len() {
             let now = self.now(Owner::Frontend(frontend));
@@ -202,9 +202,9 @@ impl State {
 
     fn receive_grant(&mut self, asked_at: MonotonicTime, grant: LeaseGrant) -> Option<()> {
         let now = self.now(Owner::Catalog);
-        let ledger = &mut self.catalog().ledger;
-        ledger.lease_granted(asked_at, grant, now);
-        ledger.forget_past(now);
+        let mirror = &mut self.catalog().mirror;
+        mirror.lease_granted(asked_at, grant, now);
+        mirror.forget_past(now);
         Some(())
     }
 
@@ -219,7 +219,7 @@ impl State {
         let known = self.replica(replica);
         known.last_announced = index;
         known.announcer.add(&announcement, known.release.catalog_exposed());
-        for (cache, stocks) in self.catalog().ledger.announce(announcement) {
+        for (cache, stocks) in self.catalog().mirror.announce(announcement) {
             self.send(cache, CatalogToFrontend::Invalidate(stocks));
         }
         Some(())
@@ -227,7 +227,7 @@ impl State {
 
     fn confirm(&mut self) -> Option<()> {
         let now = self.now(Owner::Catalog);
-        for announcement in self.catalog().ledger.take_confirmations(now) {
+        for announcement in self.catalog().mirror.take_confirmations(now) {
             for replica in 0..self.replicas.len() {
                 self.replica(replica).announcer.confirmed(&announcement);
             }
@@ -242,15 +242,15 @@ impl State {
     }
 
     fn wait(&mut self, stock: usize) -> Option<()> {
-        let entry = self.catalog.ledger.entry_to_await(Some(name(stock)))?;
+        let entry = self.catalog.mirror.entry_to_await(Some(name(stock)))?;
         self.catalog().lookup = Some(WaitingLookup { stock, entry, shown: self.shown.versions[stock] });
         Some(())
     }
 
     fn publish(&mut self, previous: u64, through: u64, bounds: &Bounds, record: &mut Record) -> Option<()> {
-        let ledger = &self.catalog.ledger;
-        match ledger.check_batch(&self.log.batch(previous, through)).expect("the batch is well-formed") {
-            BatchVerdict::Apply(change) if change == ledger.empty_change() => None,
+        let mirror = &self.catalog.mirror;
+        match mirror.check_batch(&self.log.batch(previous, through)).expect("the batch is well-formed") {
+            BatchVerdict::Apply(change) if change == mirror.empty_change() => None,
             BatchVerdict::Apply(change) => self.begin(change),
             BatchVerdict::NeedsInventory(_) => {
                 if !bounds.has_wrong_copy {
@@ -265,7 +265,7 @@ impl State {
 
     fn take_inventory(&mut self, index: u64, bounds: &Bounds) -> Option<()> {
         let snapshot = self.log.snapshot(bounds.stocks, index);
-        if !self.catalog.ledger.accepts_inventory(&snapshot).expect("the inventory is valid") {
+        if !self.catalog.mirror.accepts_inventory(&snapshot).expect("the inventory is valid") {
             return None;
         }
         self.begin(snapshot.into())
@@ -277,7 +277,7 @@ impl State {
         let catalog = self.catalog();
         store(Rc::make_mut(&mut catalog.disk), &change);
         catalog.pending_since = Some(now);
-        for (cache, stocks) in catalog.ledger.begin(change) {
+        for (cache, stocks) in catalog.mirror.begin(change) {
             self.send(cache, CatalogToFrontend::Invalidate(stocks));
         }
         Some(())
@@ -292,7 +292,7 @@ impl State {
 
     fn expose(&mut self, record: &mut Record) -> Option<()> {
         let now = self.now(Owner::Catalog);
-        let Advance::Exposed(replaced) = self.catalog().ledger.advance(now) else { return None };
+        let Advance::Exposed(replaced) = self.catalog().mirror.advance(now) else { return None };
         self.catalog().pending_since = None;
         if replaced.is_some() {
             record.goals.add(Goal::InventoryExposed);
@@ -304,8 +304,8 @@ impl State {
         self.spent.crashes += 1;
         let disk = copy.map(|index| Rc::new(self.log.copy(bounds.stocks, index)));
         let disk = disk.unwrap_or_else(|| Rc::clone(&self.catalog.disk));
-        let ledger = Ledger::new(bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
-        self.catalog = Part::new(CatalogProcess::new(ledger, disk));
+        let mirror = Mirror::new(bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
+        self.catalog = Part::new(CatalogProcess::new(mirror, disk));
         for replica in 0..self.replicas.len() {
             self.replica(replica).has_dead_link = self.replicas[replica].last_announced > FIRST_INDEX;
         }
@@ -317,12 +317,12 @@ impl State {
 
     fn prefetch(&mut self) -> Option<()> {
         let now = self.now(Owner::Catalog);
-        for (cache, readings) in self.catalog().ledger.take_awaited(now) {
+        for (cache, readings) in self.catalog().mirror.take_awaited(now) {
             for (_, reading) in readings.into_iter().filter(|(_, reading)| reading.cacheable) {
                 self.send_cacheable(cache, reading);
             }
         }
-        for (cache, stocks) in self.catalog().ledger.take_prefetches() {
+        for (cache, stocks) in self.catalog().mirror.take_prefetches() {
             self.send(cache, CatalogToFrontend::Prefetched(stocks));
         }
         Some(())
@@ -332,7 +332,7 @@ impl State {
         let cache = self.frontends[frontend].link.id?;
         let asked_at = self.now(Owner::Frontend(frontend)).since_origin();
         let now = self.now(Owner::Catalog);
-        let duration = self.catalog().ledger.renew(cache, now)?;
+        let duration = self.catalog().mirror.renew(cache, now)?;
         record.note(|| format!("it lasts {duration:?}"));
         self.send(cache, CatalogToFrontend::Renewed { asked_at, lease: Some(duration), serving: Serving::Yes });
         Some(())
@@ -342,7 +342,7 @@ impl State {
     fn fetch(&mut self, frontend: usize, stock: usize, record: &mut Record) -> Option<()> {
         let cache = self.frontends[frontend].link.id?;
         let now = self.now(Owner::Catalog);
-        let reading = self.catalog().ledger.fetch(cache, Fetch { name: name(stock), for_cache: true }, now);
+        let reading = self.catalog().mirror.fetch(cache, Fetch { name: name(stock), for_cache: true }, now);
         if !reading.cacheable {
             record.goals.add(Goal::FillRefused);
             return Some(());
@@ -398,10 +398,10 @@ impl State {
         let prefetch = link.acknowledgements.pop_front()?;
         let cache = link.id?;
         let now = self.now(Owner::Catalog);
-        let was_awaited = self.catalog.ledger.awaited(now).contains(&cache);
-        self.catalog().ledger.acknowledge(cache, prefetch);
+        let was_awaited = self.catalog.mirror.awaited(now).contains(&cache);
+        self.catalog().mirror.acknowledge(cache, prefetch);
         if was_awaited {
-            let is_awaited = self.catalog.ledger.awaited(now).contains(&cache);
+            let is_awaited = self.catalog.mirror.awaited(now).contains(&cache);
             record.goals.add(if is_awaited { Goal::AckIgnored } else { Goal::AckCounted });
         }
         Some(())
@@ -411,15 +411,15 @@ impl State {
         self.spent.closed_links += 1;
         let cache = self.frontends[frontend].link.id?;
         let now = self.now(Owner::Catalog);
-        self.catalog().ledger.disconnect(cache);
-        self.catalog().ledger.forget_past(now);
+        self.catalog().mirror.disconnect(cache);
+        self.catalog().mirror.forget_past(now);
         self.frontend(frontend).link.close_at_catalog();
         Some(())
     }
 
     fn reconnect(&mut self, frontend: usize, record: &mut Record) -> Option<()> {
         record.goals.add(Goal::Reconnected);
-        let link = Link::new(self.catalog().ledger.connect());
+        let link = Link::new(self.catalog().mirror.connect());
         let known = self.frontend(frontend);
         known.cache.disconnect();
         known.link = link;

@@ -12,13 +12,13 @@ use bazaar_shop::{
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
 };
 
-use super::{BatchVerdict, Change, Ledger, StockUpdate};
+use super::{BatchVerdict, Change, Mirror, StockUpdate};
 
 /// The highest version that a stock may have. JSON numbers are exact up to this value, and a million changes per second
 /// would need centuries to reach it.
 const STOCK_VERSION_MAX: u64 = 1 << 53;
 
-impl Ledger {
+impl Mirror {
     /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the log index
     /// of the copy, and if each change continues the version of its stock (lease rule R9).
     ///

@@ -1,12 +1,12 @@
-//! Support for the model checker: equivalent states of a [`Ledger`] have equal hashes, so it visits them once.
+//! Support for the model checker: equivalent states of a [`Mirror`] have equal hashes, so it visits them once.
 
 use std::hash::{Hash, Hasher};
 
 use bazaar_protocol::MonotonicTime;
 
-use super::Ledger;
+use super::Mirror;
 
-impl Ledger {
+impl Mirror {
     /// Removes expired leases and sets past times to zero, so that states which behave alike from `now` on are equal.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.forget_past(now);
@@ -24,7 +24,7 @@ impl Ledger {
 
 /// Hashes the state for the model checker. The settings never change and the checksum follows from the stocks, so both
 /// are left out.
-impl Hash for Ledger {
+impl Hash for Mirror {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.applied, self.exposed, self.silent_until).hash(state);
         (&self.stocks, &self.pending, &self.announcements, &self.grants, &self.caches).hash(state);

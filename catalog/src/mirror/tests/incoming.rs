@@ -27,14 +27,14 @@ fn inventory(index: u64, stocks: Vec<Stock>) -> InventorySnapshot {
 fn a_batch_that_continues_the_copy_moves_it_to_its_end() {
     let changes = [change("A", Some(1), 500), change("C", None, 2)];
     let expected = changed(14, changes.map(|change| change.stock).to_vec());
-    assert_eq!(ledger().check_batch(&batch(10, 14, &changes)), Ok(BatchVerdict::Apply(expected)));
+    assert_eq!(mirror().check_batch(&batch(10, 14, &changes)), Ok(BatchVerdict::Apply(expected)));
 }
 
 #[test]
 fn a_batch_that_is_old_overlaps_or_leaves_a_gap_changes_nothing() {
     for (previous, through) in [(7, 9), (9, 10), (9, 12), (11, 12)] {
         for change in [change("A", Some(1), 2), change("A", None, 2)] {
-            let verdict = ledger().check_batch(&batch(previous, through, &[change]));
+            let verdict = mirror().check_batch(&batch(previous, through, &[change]));
             assert_eq!(verdict, Ok(BatchVerdict::Apply(changed(10, Vec::new()))), "({previous}, {through}]");
         }
     }
@@ -49,7 +49,7 @@ fn a_change_that_does_not_continue_the_version_needs_the_inventory() {
         change("C", Some(1), 2),
         change("C", None, 0),
     ] {
-        let verdict = ledger().check_batch(&batch(10, 11, &[change("A", Some(1), 2), wrong]));
+        let verdict = mirror().check_batch(&batch(10, 11, &[change("A", Some(1), 2), wrong]));
         assert_eq!(verdict, Ok(BatchVerdict::NeedsInventory(wrong)));
     }
 }
@@ -57,7 +57,7 @@ fn a_change_that_does_not_continue_the_version_needs_the_inventory() {
 #[test]
 fn impossible_numbers_never_enter_the_copy() {
     let possible = Stock { max_quantity: Some(100), ..stock("A", 100, 2) };
-    assert_eq!(ledger().accepts_inventory(&inventory(11, vec![possible])), Ok(true));
+    assert_eq!(mirror().accepts_inventory(&inventory(11, vec![possible])), Ok(true));
     for stock in [
         Stock { held: u64::MAX, max_quantity: None, ..possible },
         Stock { on_hand: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
@@ -65,9 +65,9 @@ fn impossible_numbers_never_enter_the_copy() {
         Stock { version: u64::MAX, ..possible },
     ] {
         let change = StockChange { previous_version: Some(1), stock };
-        assert_eq!(ledger().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
+        assert_eq!(mirror().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
         let refusal = ApiError::invalid("invalid inventory: a number of stock A is out of range");
-        assert_eq!(ledger().accepts_inventory(&inventory(11, vec![stock])), Err(refusal));
+        assert_eq!(mirror().accepts_inventory(&inventory(11, vec![stock])), Err(refusal));
     }
 }
 
@@ -75,11 +75,11 @@ fn impossible_numbers_never_enter_the_copy() {
 fn the_number_of_stocks_is_limited() {
     // The copy has two stocks, so the last of these is one too many.
     let new: Vec<_> = (1..STOCKS_MAX).map(|number| change(&format!("S{number:06}"), None, 1)).collect();
-    assert_eq!(ledger().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
+    assert_eq!(mirror().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
     let fitting = &new[..new.len() - 1];
     let all = changed(11, fitting.iter().map(|change| change.stock).collect());
-    assert!(ledger().check_batch(&batch(10, 11, fitting)) == Ok(BatchVerdict::Apply(all)));
-    let accepts = |count| ledger().accepts_inventory(&inventory(11, vec![new[0].stock; count]));
+    assert!(mirror().check_batch(&batch(10, 11, fitting)) == Ok(BatchVerdict::Apply(all)));
+    let accepts = |count| mirror().accepts_inventory(&inventory(11, vec![new[0].stock; count]));
     let refusal = format!("the inventory has {} stocks, but at most {STOCKS_MAX} are allowed", STOCKS_MAX + 1);
     assert_eq!([STOCKS_MAX, STOCKS_MAX + 1].map(accepts), [Ok(true), Err(ApiError::invalid(refusal))]);
 }
@@ -95,12 +95,12 @@ fn a_batch_that_contradicts_itself_is_rejected() {
         (batch(10, 11, &[b, a]), unsorted),
         (batch(10, 11, &[a, a]), unsorted),
     ] {
-        assert_eq!(ledger().check_batch(&batch), Err(ApiError::invalid(format!("invalid batch: {reason}"))));
+        assert_eq!(mirror().check_batch(&batch), Err(ApiError::invalid(format!("invalid batch: {reason}"))));
     }
 }
 
 #[test]
 fn only_a_newer_inventory_replaces_the_copy() {
-    let accepted = [9, 10, 11].map(|index| ledger().accepts_inventory(&inventory(index, Vec::new())).unwrap());
+    let accepted = [9, 10, 11].map(|index| mirror().accepts_inventory(&inventory(index, Vec::new())).unwrap());
     assert_eq!(accepted, [false, false, true]);
 }

@@ -1,4 +1,4 @@
-//! The input and output types of the ledger.
+//! The input and output types of the mirror.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub struct InventoryCopy {
     pub stocks: BTreeMap<StockName, Stock>,
 }
 
-/// The result of [`super::Ledger::check_batch`].
+/// The result of [`super::Mirror::check_batch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchVerdict {
     /// Store and expose this change. It is empty if the batch does not start at the copy's log index.
@@ -75,7 +75,7 @@ impl StockUpdate {
     }
 }
 
-/// The result of [`super::Ledger::advance`].
+/// The result of [`super::Mirror::advance`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advance {
     /// No change is pending any more. If a new inventory was exposed, this holds the old one, so that the caller can

@@ -5,7 +5,7 @@
 //! *exposed* when lookups return it. In between, the change is *pending*, and waits until no cache can return the old
 //! value.
 //!
-//! The [`Ledger`] does no I/O and reads no clock. The caller passes the time and sends the messages, so a model checker
+//! The [`Mirror`] does no I/O and reads no clock. The caller passes the time and sends the messages, so a model checker
 //! can run the same code as the server.
 //!
 //! # The parts
@@ -23,7 +23,7 @@
 //! - A frontend's lease never outlasts the catalog's own (R2).
 //! - After a start, the catalog is *silent* for one lease duration plus the margin: it exposes nothing and grants
 //!   nothing, because frontends may still have leases from the previous process (R6).
-//! - The caller sends each frontend its messages in the order in which the ledger has returned them (R7).
+//! - The caller sends each frontend its messages in the order in which the mirror has returned them (R7).
 //! - A change is exposed only when every frontend that may have cached one of its stocks has acknowledged the
 //!   invalidation, or when the leases that this frontend had before are over (R8).
 //! - The copy only moves forward (R9), unless the leader finds that it does not match the log (R11).
@@ -42,7 +42,7 @@
 //! reply            tells the leader that the trade is exposed
 //! ```
 //!
-//! Begin reading at [`Ledger::begin`] and [`Ledger::advance`].
+//! Begin reading at [`Mirror::begin`] and [`Mirror::advance`].
 
 mod announcements;
 mod caches;
@@ -75,7 +75,7 @@ pub use messages::{Advance, BatchVerdict, Change, InventoryCopy, StockUpdate};
 /// The catalog's stocks, leases and knowledge of the frontends' caches. It decides when a change becomes visible to
 /// lookups, and which frontend gets a lease.
 #[derive(Debug, Clone)]
-pub struct Ledger {
+pub struct Mirror {
     leases: LeaseConfig,
     /// The log index up to which changes are stored. It is above `exposed` only while a change is pending.
     applied: u64,
@@ -98,8 +98,8 @@ pub struct Ledger {
     silent_until: MonotonicTime,
 }
 
-impl Ledger {
-    /// Creates the ledger of a catalog that starts at `now` with the stored `copy`. The ledger begins silent, until all
+impl Mirror {
+    /// Creates the mirror of a catalog that starts at `now` with the stored `copy`. The mirror begins silent, until all
     /// leases from an earlier process have ended.
     pub fn new(leases: LeaseConfig, copy: InventoryCopy, now: MonotonicTime) -> Self {
         let silence = leases.granted(leases.ttl());

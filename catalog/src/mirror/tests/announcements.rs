@@ -1,0 +1,139 @@
+//! Announcements (R12, R13). The model tries them in every order of events; these tests cover what it leaves out.
+
+use bazaar_protocol::internal::FETCHES_MAX;
+
+use super::*;
+
+const NOW: MonotonicTime = MonotonicTime::from_millis(2_000);
+
+fn entry(index: u64) -> LogPosition {
+    LogPosition { term: 5, index }
+}
+
+fn announce(mirror: &mut Mirror, index: u64, text: &str) -> Vec<(CacheId, InvalidatedStocks)> {
+    mirror.announce(Announcement { entry: entry(index), stocks: vec![name(text)] })
+}
+
+/// The entries whose announcements the mirror confirms at `now`.
+fn confirmed(mirror: &mut Mirror, now: MonotonicTime) -> Vec<LogPosition> {
+    mirror.take_confirmations(now).iter().map(|announcement| announcement.entry).collect()
+}
+
+/// The results of the waits that have ended: whether each is current, its version, and whether it may be cached.
+fn ended_waits(mirror: &mut Mirror, now_ms: u64) -> Vec<(Serving, u64, bool)> {
+    let readings = mirror.take_awaited(at(now_ms)).into_values().flatten();
+    readings.map(|(_, reading)| (reading.serving, reading.value.unwrap().version, reading.cacheable)).collect()
+}
+
+#[test]
+fn a_silent_frontend_holds_up_neither_lookups_nor_earlier_entries() {
+    let mut mirror = leased_mirror();
+    let silent = frontend(&mut mirror, &["B"]);
+    let other = frontend(&mut mirror, &[]);
+    assert_eq!(announce(&mut mirror, 11, "A"), []);
+    assert_eq!(announce(&mut mirror, 12, "B"), [(silent, named("B"))]);
+    announce(&mut mirror, 13, "A");
+    assert_eq!(confirmed(&mut mirror, NOW), [entry(11)]);
+    let reading = fetch(&mut mirror, other, "B");
+    assert_eq!((reading.serving, reading.cacheable), (Serving::Yes, false));
+    change(&mut mirror, 11, &["A"]);
+    assert!(exposes(&mut mirror, 2_000));
+    assert_eq!(change(&mut mirror, 12, &["B"]), []);
+    assert_eq!(mirror.awaited(NOW), [silent], "the change waits for the invalidation of its announcement");
+}
+
+#[test]
+fn nothing_is_confirmed_behind_a_change_that_waits_for_a_frontend() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["B"]);
+    change(&mut mirror, 11, &["B"]);
+    announce(&mut mirror, 12, "A");
+    assert_eq!(confirmed(&mut mirror, NOW), []);
+    mirror.acknowledge(cache, Vec::new());
+    assert_eq!(confirmed(&mut mirror, NOW), [entry(12)]);
+}
+
+/// The leader may have shown the entry's log index in a list of its own.
+#[test]
+fn a_list_waits_even_for_an_entry_without_stocks() {
+    let mut mirror = leased_mirror();
+    mirror.announce(Announcement { entry: entry(11), stocks: Vec::new() });
+    mirror.take_confirmations(NOW);
+    assert_eq!([None, Some(name("A"))].map(|of| mirror.entry_to_await(of)), [Some(entry(11)), None]);
+}
+
+#[test]
+fn a_lookup_waits_only_for_what_was_confirmed_before_it() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &[]);
+    // These are more entries than a leader announces ahead.
+    let last = 110;
+    for index in 11..=last {
+        announce(&mut mirror, index, "A");
+        mirror.take_confirmations(NOW);
+        assert_eq!(fetch(&mut mirror, cache, "A").serving, Serving::Awaits(entry(index)));
+        assert_eq!(mirror.entry_to_await(None), Some(entry(index)));
+    }
+    assert_eq!(fetch(&mut mirror, cache, "B").serving, Serving::Yes);
+    for index in 11..=last {
+        assert_eq!(ended_waits(&mut mirror, 2_000), []);
+        change(&mut mirror, index, &["A"]);
+        assert!(exposes(&mut mirror, 2_000));
+        assert_eq!(ended_waits(&mut mirror, 2_000), [(Serving::Yes, index, index == last)]);
+    }
+}
+
+#[test]
+fn every_wait_ends_even_if_there_are_more_than_one_fetch_can_begin() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &[]);
+    let names = Vec::from_iter((0..=2 * FETCHES_MAX).map(|number| name(&format!("S{number:06}"))));
+    mirror.announce(Announcement { entry: entry(11), stocks: names.clone() });
+    mirror.take_confirmations(NOW);
+    for name in &names {
+        assert_eq!(fetch(&mut mirror, cache, name.as_str()).serving, Serving::Awaits(entry(11)));
+    }
+    change(&mut mirror, 11, &[]);
+    assert!(exposes(&mut mirror, 2_000));
+    assert_eq!(Vec::from_iter(mirror.take_awaited(NOW)[&cache].iter().map(|(wait, _)| wait.name)), names);
+}
+
+#[test]
+fn stocks_return_to_the_cache_if_their_announced_entries_change_nothing() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["A", "B"]);
+    for (index, text) in [(11, "A"), (12, "B")] {
+        announce(&mut mirror, index, text);
+        mirror.acknowledge(cache, vec![name(text)]);
+    }
+    assert_eq!(mirror.take_prefetches(), []);
+    change(&mut mirror, 12, &[]);
+    assert!(exposes(&mut mirror, 2_000));
+    assert_eq!(mirror.take_prefetches(), [(cache, vec![stock("A", 100, 1), stock("B", 100, 1)])]);
+}
+
+#[test]
+fn a_wait_ends_with_a_refusal_if_the_lease_ends_or_the_entry_is_overdue() {
+    for (renewed_at, refusal) in [(2_000, Serving::NoLease), (2_900, Serving::Behind)] {
+        let mut mirror = leased_mirror();
+        let cache = frontend(&mut mirror, &[]);
+        announce(&mut mirror, 11, "A");
+        mirror.take_confirmations(NOW);
+        fetch(&mut mirror, cache, "A");
+        grant(&mut mirror, renewed_at, 1_000, 10);
+        assert_eq!(ended_waits(&mut mirror, 2_999), []);
+        assert_eq!(ended_waits(&mut mirror, 3_000), [(refusal, 1, false)]);
+    }
+}
+
+#[test]
+fn a_discarded_copy_takes_the_announcements_and_the_terms_of_its_log_with_it() {
+    let mut mirror = leased_mirror();
+    announce(&mut mirror, 11, "A");
+    mirror.take_confirmations(NOW);
+    mirror.discard(NOW);
+    assert_eq!(mirror.entry_to_await(None), None);
+    let earlier = LogPosition { term: 1, index: 3 };
+    mirror.announce(Announcement { entry: earlier, stocks: vec![name("A")] });
+    assert_eq!(confirmed(&mut mirror, at(2_000 + SILENT_UNTIL_MS)), [earlier]);
+}
