@@ -67,7 +67,7 @@ async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Re
 async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let node = Arc::clone(&links.node);
     // Record which cluster the caller expects, before the next line can reject the caller for expecting another one.
-    node.witnesses.note(&request, node.id());
+    node.claims.note(&request, node.id());
     let hello = Hello::<ClientHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
         return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));

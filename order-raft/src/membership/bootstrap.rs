@@ -15,8 +15,8 @@ use openraft::{
 
 use crate::{
     membership::{
+        claims::{Claimant, ClusterClaims},
         identity::Identity,
-        witnesses::{Witness, Witnesses},
     },
     raft::{
         log_store::{LogBounds, LogStore},
@@ -71,14 +71,14 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
 }
 
 /// This replica's progress in a bootstrap. `bazaar init` reads it to begin one, or to continue an interrupted one.
-pub(crate) fn view(identity: &Identity, witnesses: &Witnesses) -> BootstrapView {
+pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
         incarnation: identity.incarnation,
         cluster_id: identity.cluster_id.clone(),
         prepared: if identity.cluster_id.is_none() { identity.bootstrap_plan.clone() } else { None },
-        expected_cluster_id: witnesses.expected(),
-        hears_catalog: witnesses.hears(Witness::Catalog),
+        expected_cluster_id: claims.expected(),
+        hears_catalog: claims.hears(Claimant::Catalog),
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
 
         // The plan survives a restart, and other plans are rejected.
         let identity = replica_2(&folder);
-        assert_eq!(view(&identity, &Witnesses::default()).prepared, Some(own.clone()));
+        assert_eq!(view(&identity, &ClusterClaims::default()).prepared, Some(own.clone()));
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
             assert_eq!(check_step(&identity, &step), conflict("agreed to bootstrap with a different plan"));
@@ -204,7 +204,7 @@ mod tests {
             check_step(&identity, &other),
             Err(ApiError::new(ErrorKind::WrongCluster, "replica 2 belongs to cluster c"))
         );
-        assert_eq!(view(&identity, &Witnesses::default()).prepared, None);
+        assert_eq!(view(&identity, &ClusterClaims::default()).prepared, None);
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //!
 //! - [`identity`] stores the number, the incarnation and the cluster in the data directory.
 //! - [`bootstrap`] forms a new cluster, in the two steps that `bazaar init` sends.
-//! - `witnesses.rs` notes whether the catalog or a frontend remembers an earlier cluster at this address.
+//! - `claims.rs` notes whether the catalog or a frontend remembers an earlier cluster at this address.
 //! - `joining.rs` has the requests with which a replica enters an existing cluster. The leader's side of a membership
 //!   change is in [`crate::node`].
 //!
@@ -35,9 +35,9 @@
 //! Begin with [`identity::Identity::establish`], then read [`bootstrap::check_step`].
 
 pub mod bootstrap;
+pub(crate) mod claims;
 pub mod identity;
 pub(crate) mod joining;
-pub(crate) mod witnesses;
 
 use std::collections::BTreeSet;
 

@@ -112,8 +112,8 @@ use crate::{
     },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     membership::{
+        claims::{Claimant, ClusterClaims},
         quorum_value,
-        witnesses::{Witness, Witnesses},
     },
     network::{Liveness, Peers},
     proposer::{
@@ -160,7 +160,7 @@ pub struct Node {
     reported: watch::Sender<Option<StatusReport>>,
     /// The warnings of the frontends and the catalog that are connected, by process.
     pub(crate) heard_warnings: Mutex<BTreeMap<String, Vec<String>>>,
-    pub(crate) witnesses: Witnesses,
+    pub(crate) claims: ClusterClaims,
     /// The requests that wait for the proposer to put them into a log entry.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
@@ -343,7 +343,7 @@ impl Node {
     /// That happens in two ways: an empty cluster was created while the catalog was down, or replicas were started from
     /// their old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
-        let expected = self.witnesses.expected_by(Witness::Catalog).filter(|expected| *expected != self.cluster_id)?;
+        let expected = self.claims.expected_by(Claimant::Catalog).filter(|expected| *expected != self.cluster_id)?;
         // The catalog's cluster is the right one if this cluster is empty, or if the catalog's was restored later.
         let is_outranked = self.state.stock_count() == 0 || is_restored_after(&expected, &self.cluster_id);
         // If a catalog of this cluster has connected, the other catalog merely has wrong addresses, and is ignored.

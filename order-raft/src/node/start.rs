@@ -25,7 +25,7 @@ use super::{
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
-    membership::{bootstrap, identity::Identity, witnesses::Witnesses},
+    membership::{bootstrap, claims::ClusterClaims, identity::Identity},
     network::{PeerNetwork, PeerServerConfig, Peers, serve_peers},
     proposer,
     raft::{
@@ -125,7 +125,7 @@ pub(crate) async fn start(
         absent_after: watch::Sender::default(),
         found_in_term: 0.into(),
         heard_warnings: Mutex::default(),
-        witnesses: Witnesses::default(),
+        claims: ClusterClaims::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
     node.note_absence(stored_term, EventDetails::Started { starts: identity.starts });

@@ -28,9 +28,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     membership::{
         bootstrap::{self, Action},
+        claims::ClusterClaims,
         identity::Identity,
         joining::{BOOTSTRAP_BODY_BYTES_MAX, join_reply},
-        witnesses::Witnesses,
     },
     network::messages::PeerHello,
     startup::Listeners,
@@ -43,7 +43,7 @@ const NOT_JOINED: &str = "this replica has a new data directory and has not join
 struct Waiting {
     identity: Mutex<Identity>,
     data: PathBuf,
-    witnesses: Witnesses,
+    claims: ClusterClaims,
     /// Is cancelled when the replica has joined a cluster, or at shutdown. Either one ends the wait.
     joined: CancellationToken,
 }
@@ -64,7 +64,7 @@ pub async fn wait(
     let waiting = Arc::new(Waiting {
         identity: Mutex::new(identity),
         data,
-        witnesses: Witnesses::default(),
+        claims: ClusterClaims::default(),
         joined: joined.clone(),
     });
     let health = Router::new()
@@ -115,12 +115,12 @@ fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
 /// expects at this address, if any.
 async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     let id = waiting.identity.lock().replica_id;
-    JsonResponse(Data { data: Health { expected_cluster_id: waiting.witnesses.expected(), ..empty_health(id) } })
+    JsonResponse(Data { data: Health { expected_cluster_id: waiting.claims.expected(), ..empty_health(id) } })
 }
 
 /// Refuses a link, because this replica is in no cluster yet, but notes which cluster the caller expects.
 async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
-    waiting.witnesses.note(&request, waiting.identity.lock().replica_id);
+    waiting.claims.note(&request, waiting.identity.lock().replica_id);
     ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED)
 }
 
@@ -160,7 +160,7 @@ async fn join(
 /// Handles `GET /admin/bootstrap`: tells `bazaar init` how far this replica has come in a bootstrap.
 async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapView>> {
     let identity = waiting.identity.lock();
-    JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) })
+    JsonResponse(Data { data: bootstrap::view(&identity, &waiting.claims) })
 }
 
 /// Handles `POST /admin/bootstrap`: carries out one step of `bazaar init`, and returns this replica's progress.
@@ -182,5 +182,5 @@ async fn bootstrap_step(
         }
     };
     done.map_err(|error| ApiError::new(ErrorKind::Internal, format!("{error:#}")))?;
-    Ok(JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) }))
+    Ok(JsonResponse(Data { data: bootstrap::view(&identity, &waiting.claims) }))
 }

@@ -196,22 +196,22 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     cluster.check(Some(&records)).await.map(drop)
 }
 
-/// No replica can tell that a whole directory went back in time if the only witness is down. When the witness returns,
+/// No replica can tell that a whole directory went back in time if the only observer is down. When the observer returns,
 /// it must keep the orders and raise the alarm.
 #[tokio::test]
 async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let [behind, forgetful, witness] = [1, 2, 3].map(Name::Replica);
+    let [behind, forgetful, observer] = [1, 2, 3].map(Name::Replica);
     keep_copy(&mut cluster, forgetful).await?;
     cluster.transfer(3).await?;
     cluster.kill(behind);
     let orders = fs::read_to_string(trade(&cluster, "20").await?)?.lines().count();
-    cluster.stop(witness).await?;
+    cluster.stop(observer).await?;
     go_back(&mut cluster, forgetful)?;
     cluster.restart(behind).await?;
     cluster.leader().await?;
-    cluster.launch(witness, false)?;
+    cluster.launch(observer, false)?;
     cluster.wait_status(&format!("it has {orders} orders; keep")).await?;
-    ensure!(!cluster.data(witness).join("damaged-1").exists());
+    ensure!(!cluster.data(observer).join("damaged-1").exists());
     Ok(())
 }

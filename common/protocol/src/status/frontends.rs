@@ -17,17 +17,17 @@ const CONNECT_MS_MAX: u64 = 2_500;
 /// `at_catalog` is the catalog's list of frontends, or `None` if the catalog did not respond.
 pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
     let leader = newest_leader(reports);
-    let mut witnesses: Vec<&Health> = healths(reports).collect();
+    let mut observers: Vec<&Health> = healths(reports).collect();
     if let Some(leader) = leader {
         // Believe only the leader and the reliable voters. A follower that is cut off would blame all frontends, and
         // frontends send nothing to a replica without a vote.
-        let faulty = unreliable(&witnesses, leader);
+        let faulty = unreliable(&observers, leader);
         let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
-        witnesses.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
+        observers.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
     }
     let addresses: BTreeSet<&str> =
-        witnesses.iter().flat_map(|health| &health.frontends).map(|link| link.address.as_str()).collect();
-    let mut found: Vec<_> = addresses.iter().filter_map(|address| seen_by(&witnesses, leader, address)).collect();
+        observers.iter().flat_map(|health| &health.frontends).map(|link| link.address.as_str()).collect();
+    let mut found: Vec<_> = addresses.iter().filter_map(|address| seen_by(&observers, leader, address)).collect();
     let Some(at_catalog) = at_catalog else { return found };
 
     // Now compare the replicas' list of frontends with the catalog's. Behind NAT, the two know a frontend by different
@@ -63,11 +63,11 @@ fn is_overdue(time_ms: u64) -> bool {
     time_ms > CONNECT_MS_MAX
 }
 
-/// Combines what the `witnesses` report about their links to the frontend at `address`. Returns `None` if that frontend
+/// Combines what the `observers` report about their links to the frontend at `address`. Returns `None` if that frontend
 /// has shut down.
-fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Option<FrontendReport> {
+fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Option<FrontendReport> {
     let links: Vec<Option<&FrontendLink>> =
-        witnesses.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
+        observers.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
     let any_is = |state| links.iter().flatten().any(|link| link.state == state);
     if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
         // No replica has a working link. If any replica was told of a shutdown, the frontend has stopped on purpose.
@@ -77,7 +77,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
     let known_ms = links.iter().flatten().map(|link| link.known_ms).max().unwrap_or(0);
     let mut report = FrontendReport::new(address, None);
     let mut problems = Vec::new();
-    for (health, link) in witnesses.iter().zip(links) {
+    for (health, link) in observers.iter().zip(links) {
         let id = health.id;
         match link {
             Some(link) if matches!(link.state, LinkState::Up | LinkState::Unstable) => {

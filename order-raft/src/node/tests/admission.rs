@@ -87,7 +87,7 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
         assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");
         let admitted = node.admit().map(drop);
         // The call is soon forgotten, so a stall of the machine needs another one.
-        if node.witnesses.expected().as_deref() == Some(named) {
+        if node.claims.expected().as_deref() == Some(named) {
             return admitted;
         }
     };

@@ -317,23 +317,23 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn a_snapshot_does_not_replace_orders_that_it_lacks() {
-    let [(folder, leader), (other, witness)] = [open(), open()];
-    for (state, key) in [(&leader, "new"), (&witness, "forgotten")] {
+    let [(folder, leader), (other, observer)] = [open(), open()];
+    for (state, key) in [(&leader, "new"), (&observer, "forgotten")] {
         apply(state, 1, &listed());
         apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
     }
     apply(&leader, 3, &listed());
     let snapshot = folder.path().join("sent");
-    let before = witness.summary();
-    witness.flush_db().unwrap();
+    let before = observer.summary();
+    observer.flush_db().unwrap();
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
-    let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err();
+    let error = observer.install(&snapshot, Some(log_id(3))).unwrap_err();
     let fault = Fault::within(&error).unwrap();
     assert_fault(&fault, FaultKind::Diverged, "its orders differ from those of the majority");
-    assert_eq!((witness.fault(), witness.summary()), (Some(fault), before.clone()));
+    assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
     // The check comes before the switch, so a restart finds the old state too.
-    witness.save().unwrap();
-    drop(witness);
+    observer.save().unwrap();
+    drop(observer);
     assert_eq!(ReplicatedState::open(other.path()).unwrap().summary(), before);
 }
 

@@ -388,8 +388,8 @@ impl Experiment<'_> {
     async fn failover(&self, victim: ReplicaId, since: UnixMs) -> Result<Option<Failover>> {
         // After a transfer, the victim still runs, and knows why there was an election.
         let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
-        let witnesses: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
-        match election::aftermath(&witnesses, self.replicas.len(), since).await {
+        let observers: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
+        match election::aftermath(&observers, self.replicas.len(), since).await {
             Aftermath::SameLeader => Ok(None),
             Aftermath::Failover(failover) => Ok(Some(failover)),
             Aftermath::NoMajority { .. } | Aftermath::NoLeader => {

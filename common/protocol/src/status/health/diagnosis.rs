@@ -130,10 +130,10 @@ impl<'a> Replicas<'a> {
         is_lost.then_some(expected.as_str())
     }
 
-    /// Whether a quorum of voters works, in the view of the replica `witness`. A voter counts unless `witness` reports
+    /// Whether a quorum of voters works, in the view of the replica `observer`. A voter counts unless `observer` reports
     /// a problem with it. The replica `exempt`, if given, counts even then.
-    fn has_quorum_for(&self, witness: &Health, exempt: Option<ReplicaId>) -> bool {
-        let counts = |id| exempt == Some(id) || reported(witness, id).is_none();
+    fn has_quorum_for(&self, observer: &Health, exempt: Option<ReplicaId>) -> bool {
+        let counts = |id| exempt == Some(id) || reported(observer, id).is_none();
         self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.quorum()
     }
 
@@ -145,7 +145,7 @@ impl<'a> Replicas<'a> {
         for &health in &self.responding {
             let own = reported(health, health.id);
             findings.extend(if is_voter(health) {
-                own.or_else(|| self.voters.iter().find_map(|witness| reported(witness, health.id)))
+                own.or_else(|| self.voters.iter().find_map(|observer| reported(observer, health.id)))
             } else {
                 own.or(Some(Finding::NotVoting(health)))
             });
@@ -290,16 +290,16 @@ pub(in crate::status) fn unreliable<'a>(
             found.insert(health.id, finding);
         }
     }
-    // Followers that cannot reach each other could not elect a new leader. Only reliable witnesses count, because a
+    // Followers that cannot reach each other could not elect a new leader. Only reliable observers count, because a
     // replica that is cut off blames all the others. For the same reason, those with the fewest complaints go first.
-    let mut witnesses = healths.to_vec();
-    witnesses.sort_by_key(|witness| witness.problems.len());
-    for witness in witnesses {
-        if found.contains_key(&witness.id) {
+    let mut observers = healths.to_vec();
+    observers.sort_by_key(|observer| observer.problems.len());
+    for observer in observers {
+        if found.contains_key(&observer.id) {
             continue;
         }
         for health in healths {
-            if let Some(finding) = reported(witness, health.id) {
+            if let Some(finding) = reported(observer, health.id) {
                 found.entry(health.id).or_insert(finding);
             }
         }
@@ -307,9 +307,9 @@ pub(in crate::status) fn unreliable<'a>(
     found
 }
 
-/// Returns the first problem that `witness` reports about the replica `id`, which may be the witness itself.
-fn reported(witness: &Health, id: ReplicaId) -> Option<Finding<'_>> {
-    witness.problems.iter().find(|found| found.id == id).map(|found| Finding::Reported(&found.problem))
+/// Returns the first problem that `observer` reports about the replica `id`, which may be the observer itself.
+fn reported(observer: &Health, id: ReplicaId) -> Option<Finding<'_>> {
+    observer.problems.iter().find(|found| found.id == id).map(|found| Finding::Reported(&found.problem))
 }
 
 /// Returns why a replica does not follow the leader closely. Returns `None` if it does, or if it is the leader.

@@ -206,10 +206,10 @@ fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
 
 #[test]
 fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
-    for (witness, id) in (1..=3).flat_map(|witness| (1..=3).map(move |id| (witness, id))) {
+    for (observer, id) in (1..=3).flat_map(|observer| (1..=3).map(move |id| (observer, id))) {
         let all = [follower(1), follower(2), leader()];
-        let all = all.map(|report| if report.id == witness { blaming(report, &[id]) } else { report });
-        let expected = format!("Degraded: replica 3 leads term 7; cannot lose another replica; {witness} blames {id}");
+        let all = all.map(|report| if report.id == observer { blaming(report, &[id]) } else { report });
+        let expected = format!("Degraded: replica 3 leads term 7; cannot lose another replica; {observer} blames {id}");
         assert_eq!(assess(&all, None, &ready()).sentence, expected);
     }
     let mut stuck = follower(1);

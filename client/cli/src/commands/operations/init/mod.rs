@@ -43,7 +43,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the replicas must have been answering before `init` trusts what they say about an earlier cluster. Within
 /// this time, a replica hears from the catalog and the frontends that run, and forgets those that have stopped.
-const WITNESS_TIME: Duration = Duration::from_secs(4);
+const OBSERVER_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  bazaar init\n  bazaar --config /etc/bazaar/cluster.toml init --wait-s 120")]
@@ -99,7 +99,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         } else {
             all_answer_since = None;
         }
-        let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > WITNESS_TIME);
+        let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > OBSERVER_TIME);
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
         let action = choose(&config.replicas, &views);
         // A decision that depends on whether a cluster has run here is uncertain until the replicas have had time to

@@ -27,42 +27,42 @@ struct Call {
 
 /// A kind of process that may remember an earlier cluster at this replica's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Witness {
+pub(crate) enum Claimant {
     Catalog,
     Frontend,
 }
 
 /// Remembers which cluster the catalog and the frontends named when they last tried to open a link to this replica.
 #[derive(Debug, Default)]
-pub(crate) struct Witnesses(Mutex<BTreeMap<Witness, Call>>);
+pub(crate) struct ClusterClaims(Mutex<BTreeMap<Claimant, Call>>);
 
-impl Witnesses {
+impl ClusterClaims {
     /// Records which cluster a request for a link names, whether the link is then accepted or not. `own` is this
     /// replica's number; requests for another replica are ignored.
     pub(crate) fn note(&self, request: &Request, own: ReplicaId) {
         let Ok(hello) = Hello::<ClientHello>::of_any_cluster(request, Identity::Replica(own)) else { return };
-        let witness = match hello.from {
-            Identity::Catalog => Witness::Catalog,
+        let claimant = match hello.from {
+            Identity::Catalog => Claimant::Catalog,
             // A frontend that has just started names no cluster. Ignore it, or it would overwrite the record of a
             // frontend that does name one.
-            Identity::Frontend if hello.cluster.is_some() => Witness::Frontend,
+            Identity::Frontend if hello.cluster.is_some() => Claimant::Frontend,
             _ => return,
         };
-        self.0.lock().insert(witness, Call { cluster: hello.cluster, at: Instant::now() });
+        self.0.lock().insert(claimant, Call { cluster: hello.cluster, at: Instant::now() });
     }
 
     /// Whether a process of this kind has asked for a link within the last few seconds.
-    pub(crate) fn hears(&self, witness: Witness) -> bool {
-        self.0.lock().get(&witness).is_some_and(|call| call.at.elapsed() < FORGET_AFTER)
+    pub(crate) fn hears(&self, claimant: Claimant) -> bool {
+        self.0.lock().get(&claimant).is_some_and(|call| call.at.elapsed() < FORGET_AFTER)
     }
 
     /// The cluster that a process of this kind has named within the last few seconds, if any.
-    pub(crate) fn expected_by(&self, witness: Witness) -> Option<String> {
-        self.0.lock().get(&witness).filter(|call| call.at.elapsed() < FORGET_AFTER)?.cluster.clone()
+    pub(crate) fn expected_by(&self, claimant: Claimant) -> Option<String> {
+        self.0.lock().get(&claimant).filter(|call| call.at.elapsed() < FORGET_AFTER)?.cluster.clone()
     }
 
     /// The cluster that the catalog has recently named, or else the one that a frontend has.
     pub(crate) fn expected(&self) -> Option<String> {
-        self.expected_by(Witness::Catalog).or_else(|| self.expected_by(Witness::Frontend))
+        self.expected_by(Claimant::Catalog).or_else(|| self.expected_by(Claimant::Frontend))
     }
 }
