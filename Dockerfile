@@ -30,10 +30,10 @@ RUN --mount=from=packages,target=/packages \
     && apt-get install --yes --no-install-recommends \
         --option 'Dpkg::Options::=--path-include=/usr/share/doc/stock-bazaar/*' /packages/*.deb curl \
     && rm -rf /var/lib/apt/lists/*
-# For compose.yaml. A new volume gets the owner of the folder on which it is mounted.
+# For compose.yaml. A new volume gets the owner of the directory on which it is mounted.
 RUN install --directory --owner=bazaar --group=bazaar /data/order-1 /data/order-2 /data/order-3 /data/catalog
 COPY --chmod=644 deploy/compose/cluster.toml /etc/bazaar/compose.toml
-# Data is in a subfolder, because the top of a volume may contain lost+found.
+# Data is in a subdirectory, because the top of a volume may contain lost+found.
 ENV BAZAAR_CONFIG=/etc/bazaar/cluster.toml \
     BAZAAR_ORDER_DATA=/var/lib/bazaar/replica \
     BAZAAR_CATALOG_DATA=/var/lib/bazaar/catalog

@@ -7,7 +7,7 @@ unset CDPATH GREP_OPTIONS POSIXLY_CORRECT
 set +o noclobber +o noglob +o allexport
 
 # Relative paths in arguments start here.
-caller_folder=$PWD
+caller_directory=$PWD
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root" || exit
 
@@ -21,11 +21,11 @@ fi
 from_caller() {
   case $1 in
     /*) echo "$1" ;;
-    *) echo "$caller_folder/$1" ;;
+    *) echo "$caller_directory/$1" ;;
   esac
 }
 
-# This variable overrides Cargo's other settings for the folder, so the scripts know it without asking Cargo.
+# This variable overrides Cargo's other settings for the directory, so the scripts know it without asking Cargo.
 CARGO_TARGET_DIR=$(from_caller "${CARGO_TARGET_DIR:-$root/target}")
 export CARGO_TARGET_DIR
 # The scripts run what they build, so it must be for this machine.
@@ -157,11 +157,11 @@ any_exists() { [ -e "${1:-}" ]; }
 have_libclang() {
   # On macOS, both come with the compiler.
   if [ -n "${LIBCLANG_PATH:-}" ] || command -v xcode-select >/dev/null; then return; fi
-  local folder
-  for folder in /usr/lib*/llvm*/lib* /usr/lib*/llvm/*/lib* /usr/lib* /usr/local/lib "$(llvm-config --libdir 2>/dev/null)"; do
-    any_exists "$folder"/libclang[.-]*so* || continue
+  local directory
+  for directory in /usr/lib*/llvm*/lib* /usr/lib*/llvm/*/lib* /usr/lib* /usr/local/lib "$(llvm-config --libdir 2>/dev/null)"; do
+    any_exists "$directory"/libclang[.-]*so* || continue
     # Fedora has the library in lib64, and the headers in lib.
-    if any_exists "${folder%/*}"/lib*/clang/*/include/stddef.h; then return; fi
+    if any_exists "${directory%/*}"/lib*/clang/*/include/stddef.h; then return; fi
   done
   return 1
 }
@@ -206,7 +206,7 @@ install_advice() {
 install_missing() {
   local absent=() missing=
   have_compilers || { absent+=(build-essential); missing+=", compilers for C and C++"; }
-  have_libclang || { absent+=(libclang-dev); missing+=", libclang (or its folder in LIBCLANG_PATH)"; }
+  have_libclang || { absent+=(libclang-dev); missing+=", libclang (or its directory in LIBCLANG_PATH)"; }
   type -P curl >/dev/null || { absent+=(curl); missing+=", curl"; }
   if [ -n "$missing" ]; then
     command -v apt-get >/dev/null || fail "missing software: ${missing#, }; $(install_advice)"
@@ -283,11 +283,11 @@ build() {
   for program in "${programs[@]}" "$@"; do binaries+=(--bin "$program"); done
   built=$(cargo_release build ${quiet[@]+"${quiet[@]}"} --message-format json-render-diagnostics "${binaries[@]}") ||
     fail "the build failed; see the messages above"
-  # If Cargo's configuration names a target, the programs are in a folder of that target.
+  # If Cargo's configuration names a target, the programs are in a directory of that target.
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' <<<"$built" | while read -r program; do link_into "$bin" "$program"; done
 }
 
-# Usage: link_into FOLDER FILE. Makes the file available in the folder, unless it is there already.
+# Usage: link_into DIRECTORY FILE. Makes the file available in the directory, unless it is there already.
 link_into() {
   [ "$2" -ef "$1/${2##*/}" ] || { mkdir -p "$1" && ln -sf "$2" "$1/"; }
 }
@@ -332,7 +332,7 @@ moved_ports() {
   printf '%s\n' "${second[@]}"
 }
 
-# Copies config/cluster.toml to a folder and renumbers its ports, starting at FIRST.
+# Copies config/cluster.toml to a directory and renumbers its ports, starting at FIRST.
 own_config() {
   mkdir -p "$1"
   cp config/stocks.toml "$1/stocks.toml"

@@ -239,21 +239,21 @@ mod tests {
 
     #[test]
     fn a_new_copy_is_empty_and_belongs_to_no_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        let (_store, copy) = RocksStore::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (_store, copy) = RocksStore::open(directory.path()).unwrap();
         assert_eq!(copy, None);
     }
 
     #[test]
     fn the_next_start_has_the_stocks_and_the_position_of_the_last_flush() {
-        let folder = tempfile::tempdir().unwrap();
-        let (store, _) = RocksStore::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = RocksStore::open(directory.path()).unwrap();
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)]))).unwrap();
         store.write("c1", &change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
         store.flush().unwrap();
         store.write("c1", &change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
         drop(store);
-        let (_store, copy) = RocksStore::open(folder.path()).unwrap();
+        let (_store, copy) = RocksStore::open(directory.path()).unwrap();
         let (cluster, copy) = copy.unwrap();
         assert_eq!((cluster.as_str(), copy.applied), ("c1", 9));
         let expected = [stock("A", 1), stock("B", 7)].map(|stock| (stock.name, stock));
@@ -262,8 +262,8 @@ mod tests {
 
     #[test]
     fn a_new_inventory_replaces_every_stock() {
-        let folder = tempfile::tempdir().unwrap();
-        let (store, _) = RocksStore::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = RocksStore::open(directory.path()).unwrap();
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
         store.flush().unwrap();
         store.write("c1", &change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
@@ -271,16 +271,17 @@ mod tests {
         store.write("c1", &change(7, StockUpdate::All(whole.clone()))).unwrap();
         store.flush().unwrap();
         drop(store);
-        let (_store, copy) = RocksStore::open(folder.path()).unwrap();
+        let (_store, copy) = RocksStore::open(directory.path()).unwrap();
         let (_, copy) = copy.unwrap();
         assert_eq!((copy.applied, copy.stocks), (7, whole));
     }
 
     #[test]
     fn nothing_is_written_after_a_failed_write() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut store, _) = RocksStore::open(folder.path()).unwrap();
-        let read_only = DB::open_cf_for_read_only(&Options::default(), folder.path(), [STOCKS, META], false).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (mut store, _) = RocksStore::open(directory.path()).unwrap();
+        let read_only =
+            DB::open_cf_for_read_only(&Options::default(), directory.path(), [STOCKS, META], false).unwrap();
         let writable = std::mem::replace(&mut store.db, read_only);
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         let first = store.flush().unwrap_err().to_string();
@@ -293,15 +294,15 @@ mod tests {
 
     #[test]
     fn a_corrupt_record_is_an_error_with_advice() {
-        let folder = tempfile::tempdir().unwrap();
-        let (store, _) = RocksStore::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = RocksStore::open(directory.path()).unwrap();
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         store.flush().unwrap();
         let record = bazaar_shop::codec::encode(&stock("A", 1));
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();
         drop(store);
-        let message = RocksStore::open(folder.path()).err().expect("a corrupt record").to_string();
+        let message = RocksStore::open(directory.path()).err().expect("a corrupt record").to_string();
         assert!(message.contains("'A'") && message.contains("remove the catalog's data directory"), "{message}");
-        assert!(message.contains(&folder.path().display().to_string()), "{message}");
+        assert!(message.contains(&directory.path().display().to_string()), "{message}");
     }
 }

@@ -60,7 +60,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: Replica {{ $labels.instance }} has set damaged files aside
-          description: Check its disk, then delete the folders damaged-N in its data directory.
+          description: Check its disk, then delete the directories damaged-N in its data directory.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaDiverged
         expr: bazaar_order_diverged == 1

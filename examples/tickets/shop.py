@@ -107,7 +107,7 @@ def main() -> None:
     parser.add_argument("--url", nargs="+", default=[f"{scheme}://127.0.0.1:8080"], help="the frontends")
     parser.add_argument("--port", type=int, default=8000)
     parser.add_argument("--hold-seconds", type=int, default=30)
-    parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the folder for the databases")
+    parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the directory for the databases")
     parser.add_argument("--only", choices=["web", "worker"], help="run only this part of the shop")
     args = parser.parse_args()
     if not 1 <= args.hold_seconds <= 604_800:

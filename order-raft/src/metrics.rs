@@ -11,7 +11,7 @@ metric_table! {
         READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum that stores its entries, or keeps up with a leader; else 0.";
         NO_SPACE: gauge_named "bazaar_order_no_space" "1 if the replica leads and refuses new writes because disks are full, else 0.";
         DAMAGED: gauge_named "bazaar_order_damaged" "1 while the replica has damaged data and waits for its repair, else 0.";
-        DAMAGED_COPIES: gauge_named "bazaar_order_damaged_copies" "Folders in the data directory with the files of earlier repairs.";
+        DAMAGED_COPIES: gauge_named "bazaar_order_damaged_copies" "Directories in the data directory with the files of earlier repairs.";
         DIVERGED: gauge_named "bazaar_order_diverged" "1 if the replica's orders differ from those of another replica, else 0.";
         PROBLEMS: gauge_named "bazaar_order_problems" "Number of problems in the replica's health: stalled disks and followers, unreachable replicas, different orders.";
         TERM: gauge_named "bazaar_order_term" "The current Raft term.";

@@ -34,18 +34,18 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser with its files in `folder`.
-    pub(crate) async fn open(folder: &Path) -> Result<Self> {
+    /// Starts a browser with its files in `directory`.
+    pub(crate) async fn open(directory: &Path) -> Result<Self> {
         let browser = program("chromium").context("chromium not found (Debian: chromium)")?;
         let driver_path = program("chromedriver").context("chromedriver not found (Debian: chromium-driver)")?;
         // With --port=0, chromedriver does not tell its port if loopback has no IPv6 address, as in many containers.
         let ports = Ports::take()?;
         let port = ports.get(0);
-        let log = folder.join("chromedriver.log");
+        let log = directory.join("chromedriver.log");
         let driver = Process::start(&driver_path.to_string_lossy(), [format!("--port={port}")], &log)?;
         wait_until("chromedriver listens", || async { driver.output().find("started successfully") }).await?;
         let url = format!("http://127.0.0.1:{port}");
-        let profile = folder.join("chromium");
+        let profile = directory.join("chromium");
         let mut builder = ClientBuilder::new(HttpConnector::new());
         let page = builder.capabilities(capabilities(&browser, &profile)).connect(&url).await?;
         let id = page.session_id().await?.context("the session has no id")?;

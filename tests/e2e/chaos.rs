@@ -16,7 +16,7 @@ async fn run_chaos(run: u64) -> Result<()> {
     let mut chaos = Chaos::start_with_all_faults(prepare_cluster(FRONTENDS)?, run).await?;
     let result = inject_faults(&mut chaos, run).await;
     if result.is_err() {
-        return result.with_context(|| chaos.keep_folder());
+        return result.with_context(|| chaos.keep_directory());
     }
     println!("{}", chaos.report());
     Ok(())

@@ -18,7 +18,7 @@ fn run(seed: u64) -> Run {
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
 fn the_same_seed_gives_the_same_trace_and_the_same_responses() {
     let [first, again, other] = [7, 7, 8].map(run);
-    let history = |run: &Run| fs::read_to_string(run.folder.path().join("history.log")).unwrap();
+    let history = |run: &Run| fs::read_to_string(run.directory.path().join("history.log")).unwrap();
     assert!(history(&first).lines().count() > 100, "{}", first.story);
     assert_eq!(first.story, again.story);
     assert_eq!(history(&first), history(&again));

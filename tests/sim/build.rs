@@ -11,7 +11,7 @@ fn main() {
     let is_supported = env::var("TARGET").is_ok_and(|target| target.ends_with("linux-gnu"));
     for (library, sources) in LIBRARIES {
         if !is_supported {
-            fs::write(out.join(library), []).expect("the build folder is writable");
+            fs::write(out.join(library), []).expect("the build directory is writable");
             continue;
         }
         let status = Command::new(env::var_os("CC").unwrap_or("cc".into()))

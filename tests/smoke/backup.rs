@@ -25,7 +25,7 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     })
     .await?;
 
-    let file = old.folder().join("orders.backup");
+    let file = old.directory().join("orders.backup");
     let leader_before = old.leader().await?;
     let taken = old.run_json("backup", &["backup", &file.to_string_lossy()]).await?;
     ensure!(load.try_wait()?.is_none(), "the load ended before the backup: {}", load.output());

@@ -13,8 +13,8 @@ fn read(path: &str) -> Result<String> {
 /// The contents of all deployment files.
 fn all_files() -> Result<Vec<String>> {
     let mut texts = vec![read("compose.yaml")?, read("Dockerfile")?];
-    for folder in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
-        for entry in fs::read_dir(project().join("deploy").join(folder))? {
+    for directory in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
+        for entry in fs::read_dir(project().join("deploy").join(directory))? {
             let path = entry?.path();
             if path.is_file() {
                 texts.push(fs::read_to_string(path)?);
@@ -90,16 +90,16 @@ fn kubernetes_lets_others_in_only_with_tls_and_tokens_which_are_the_default() ->
 
 #[test]
 fn keys_and_tokens_are_excluded_from_the_image_and_the_repository() -> Result<()> {
-    for (file, of_any_folder) in [(".gitignore", ""), (".dockerignore", "**/")] {
+    for (file, of_any_directory) in [(".gitignore", ""), (".dockerignore", "**/")] {
         let text = read(file)?;
-        let secrets = ["*.key", "tokens.toml"].map(|secret| format!("{of_any_folder}{secret}"));
+        let secrets = ["*.key", "tokens.toml"].map(|secret| format!("{of_any_directory}{secret}"));
         for secret in secrets.iter().map(String::as_str).chain(["/certs", "/config/certs"]) {
             ensure!(text.lines().any(|line| line == secret), "{file} does not exclude {secret}");
         }
     }
     let dockerfile = read("Dockerfile")?;
-    let folders = dockerfile.lines().filter(|line| line.starts_with("COPY config/"));
-    for line in folders {
+    let directories = dockerfile.lines().filter(|line| line.starts_with("COPY config/"));
+    for line in directories {
         let sources = line.split_whitespace().skip(1).take_while(|word| word.starts_with("config/"));
         ensure!(
             sources.into_iter().all(|source| source.ends_with(".toml")),

@@ -24,8 +24,8 @@ fn executable_directory() -> Result<TempDir> {
 
 #[test]
 fn own_config_assigns_consecutive_ports_even_if_they_overlap_the_defaults() -> Result<()> {
-    let folder = TempDir::new()?;
-    let own = folder.path().join("a folder");
+    let directory = TempDir::new()?;
+    let own = directory.path().join("a directory");
     let own_text = own.to_string_lossy();
     for first in [8081_u16, 8079, 16_010, 27_000] {
         bash("own_config \"$1\" \"$2\"", &[&own_text, &first.to_string()], &[])?;
@@ -48,7 +48,7 @@ fn forget_settings_removes_all_bazaar_variables() -> Result<()> {
 }
 
 #[test]
-fn the_cluster_script_finds_its_checkout_and_programs_from_any_folder() -> Result<()> {
+fn the_cluster_script_finds_its_checkout_and_programs_from_any_directory() -> Result<()> {
     let target = executable_directory()?;
     // A stand-in for the program that prints how it was called.
     let lines = r#"
@@ -61,26 +61,26 @@ fn the_cluster_script_finds_its_checkout_and_programs_from_any_folder() -> Resul
         ln -s "$root" checkout
         CARGO_TARGET_DIR=. CDPATH=$1 checkout/scripts/cluster kill leader
         echo "$root""#;
-    let folder = target.path().canonicalize()?;
-    let output = bash(lines, &[&folder.to_string_lossy()], &[])?;
-    let folder = folder.display();
+    let directory = target.path().canonicalize()?;
+    let output = bash(lines, &[&directory.to_string_lossy()], &[])?;
+    let directory = directory.display();
     let root = output.lines().last().unwrap_or_default();
-    let started = format!("{folder} {root} cluster start --config own.toml");
-    let killed = format!("{folder} {folder}/checkout cluster kill leader");
+    let started = format!("{directory} {root} cluster start --config own.toml");
+    let killed = format!("{directory} {directory}/checkout cluster kill leader");
     ensure!(output.lines().eq([started.as_str(), &killed, root]), "{output}");
     Ok(())
 }
 
 #[test]
 fn without_apt_the_scripts_accept_libclang_and_name_what_is_missing() -> Result<()> {
-    let folder = TempDir::new()?;
+    let directory = TempDir::new()?;
     let lines = r#"
         for tool in curl cargo true; do ln -s "$(type -P $tool)" "$1/"; done
         ln -s true "$1/dnf"
         export PATH=$1 LIBCLANG_PATH=/opt/llvm CC=true
         CXX=true install_missing
         ! (CXX=missing install_missing) 2>&1"#;
-    let error = bash(lines, &[&folder.path().to_string_lossy()], &[])?;
+    let error = bash(lines, &[&directory.path().to_string_lossy()], &[])?;
     ensure!(error.contains("missing software: compilers for C and C++; install it with: sudo dnf "), "{error}");
     Ok(())
 }

@@ -7,13 +7,13 @@ use tempfile::TempDir;
 
 #[tokio::test]
 async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     check_error(&cluster.trade("k", "S1", "buy", 1).await?, ErrorKind::Unauthenticated, "missing token")?;
     cluster.run_bazaar("buy", &["buy", "S1", "2", "--token", "till"]).await?;
     let shown = cluster.run_json("lookup", &["lookup", "S1", "--token", "till"]).await?;
     ensure!(shown["stock"]["trade_volume"] == 2, "expected only the trade with the token, got {shown}");
-    let records = cluster.folder().join("acknowledged");
+    let records = cluster.directory().join("acknowledged");
     let path = records.to_str().context("the path is not UTF-8")?;
     let workload =
         ["workload", "--requests", "500", "--clients", "2", "--prob", "0.5", "--records", path, "--token", "till"];

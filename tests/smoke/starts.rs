@@ -31,7 +31,7 @@ fn a_taken_port_is_named() -> Result<()> {
         let error = refused(&cluster, name)?;
         let port = address.rsplit(':').next().unwrap_or_default();
         ensure!(error.contains(&format!("port {port} is in use")), "{error}");
-        ensure!(!cluster.data(name).exists(), "a data folder was created although the port is taken");
+        ensure!(!cluster.data(name).exists(), "a data directory was created although the port is taken");
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ fn a_public_address_needs_tls() -> Result<()> {
         arguments.extend([flag.to_owned(), format!("0.0.0.0:{port}")]);
         let error = refusal(binary_name, &arguments)?;
         ensure!(error.contains("without TLS") && error.contains("--insecure"), "{error}");
-        ensure!(!cluster.data(name).exists(), "a data folder was created");
+        ensure!(!cluster.data(name).exists(), "a data directory was created");
     }
     Ok(())
 }
@@ -67,23 +67,23 @@ fn a_broken_configuration_is_named() -> Result<()> {
 }
 
 #[test]
-fn a_folder_with_other_files_is_refused_and_not_changed() -> Result<()> {
+fn a_directory_with_other_files_is_refused_and_not_changed() -> Result<()> {
     for name in [Name::Replica(1), Name::Catalog] {
         let cluster = Cluster::prepare("")?;
         fs::create_dir(cluster.data(name))?;
         fs::write(cluster.data(name).join("letters.txt"), "private")?;
         let error = refused(&cluster, name)?;
         ensure!(error.contains("is not a data directory, but contains \"letters.txt\""), "{error}");
-        ensure!(fs::read_dir(cluster.data(name))?.count() == 1, "the folder was changed");
+        ensure!(fs::read_dir(cluster.data(name))?.count() == 1, "the directory was changed");
     }
     Ok(())
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_is_named() -> Result<()> {
+fn a_directory_that_cannot_be_written_is_named() -> Result<()> {
     for name in [Name::Replica(1), Name::Catalog] {
         let cluster = Cluster::prepare("")?;
-        // A file with the folder's name, so that not even root can create the folder.
+        // A file with the directory's name, so that not even root can create the directory.
         fs::write(cluster.data(name), "")?;
         let error = refused(&cluster, name)?;
         ensure!(error.contains("cannot create") && error.contains(&*cluster.data(name).to_string_lossy()), "{error}");
@@ -92,7 +92,7 @@ fn a_folder_that_cannot_be_written_is_named() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_folder_that_is_in_use_or_of_another_replica_is_refused() -> Result<()> {
+async fn a_directory_that_is_in_use_or_of_another_replica_is_refused() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (binary_name, mut arguments) = cluster.arguments(Name::Replica(1), false);
     let free = ["--service", "127.0.0.1:0", "--peers", "127.0.0.1:0", "--admin", "127.0.0.1:0"];

@@ -8,8 +8,8 @@ use crate::support::Cluster;
 #[tokio::test]
 async fn exactly_the_described_methods_exist() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let document = Document::new(catalog.get("/openapi.json").await.json().await.unwrap());
     let described: Vec<(&str, &str)> = document.operations().map(|(method, path, _)| (method, path)).collect();

@@ -46,8 +46,8 @@ async fn quantity(catalog: &RunningCatalog, path: &str) -> Value {
 #[tokio::test]
 async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
 
     let reply = cluster.leader.buy("GameStart", 30).await;
@@ -74,8 +74,8 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
 #[tokio::test]
 async fn invalid_requests_get_an_error() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     for path in ["/stocks/nope", "/query?stock_name=nope"] {
         let error = json!({"code": 404, "message": "stock not found", "kind": "stock_not_found"});
@@ -116,8 +116,8 @@ async fn invalid_requests_get_an_error() {
 async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     // The end of the frontend's lease exposes the trade too. This lease survives any stall that its link survives.
     let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let name = StockName::new("GameStart").unwrap();
     let mut link = catalog.connect().await;
@@ -155,8 +155,8 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
 #[tokio::test]
 async fn a_frontend_that_has_learned_its_address_is_listed_once() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_ready().await;
     drop(catalog.connect_as(1, "0.0.0.0:8080").await);
     drop(catalog.connect_as(2, "10.0.0.2:8080").await);
@@ -170,8 +170,8 @@ async fn a_frontend_that_has_learned_its_address_is_listed_once() {
 #[tokio::test]
 async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
     let cluster = Cluster::with_leases(800, 800).await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     cluster.leader.grants.store(false, Ordering::SeqCst);
     let refused = || async { Some(catalog.get("/stocks/GameStart").await).filter(|answer| answer.status() == 503) };
@@ -192,13 +192,13 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
 #[tokio::test]
 async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() {
     let cluster = Cluster::with_leases(800, LASTING_LEASE_MS).await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     cluster.leader.buy("GameStart", 1).await;
     catalog.stop().await;
 
-    let catalog = cluster.catalog(folder.path()).await;
+    let catalog = cluster.catalog(directory.path()).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 99);
     // A repeated batch is also answered, but only after the silence.
     let repeat = PublishBatch { previous: 0, through: 2, changes: Vec::new() };
@@ -213,19 +213,19 @@ async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() 
 #[tokio::test]
 async fn the_catalog_starts_afresh_when_its_replicas_belong_to_a_restored_cluster() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     cluster.leader.buy("GameStart", 30).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 70);
     cluster.leader.switch_cluster("restored-2");
     assert!(catalog.failure().await.is::<Replaced>());
-    let catalog = cluster.catalog(folder.path()).await;
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 100);
     assert_eq!(cluster.leader.committed.load(Ordering::SeqCst), 1, "they were listed in the new log");
     catalog.stop().await;
-    let catalog = cluster.catalog(folder.path()).await;
+    let catalog = cluster.catalog(directory.path()).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 100);
     catalog.stop().await;
 }
@@ -233,8 +233,8 @@ async fn the_catalog_starts_afresh_when_its_replicas_belong_to_a_restored_cluste
 #[tokio::test]
 async fn listing_changes_go_through_the_order_log() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let listed = catalog.post_json("/admin/stocks", r#"{"name":"New","action":"list","price":2.5,"quantity":7}"#).await;
     assert_eq!(header(&listed, "idempotency-key").len(), 36);
@@ -301,8 +301,8 @@ async fn listing_changes_go_through_the_order_log() {
 #[tokio::test]
 async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have_been_applied() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let lost = || Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown));
     let busy = || Err(ApiError::new(ErrorKind::Overloaded, "busy").with_outcome(CommitStatus::NotApplied));
@@ -322,8 +322,8 @@ async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have
 #[tokio::test]
 async fn the_key_of_a_listing_change_may_be_in_the_header() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let restock = async |key: &str, more: &str| {
         let body = format!(r#"{{"name":"BoarCo","action":"restock","quantity":5{more}}}"#);
@@ -342,8 +342,8 @@ async fn the_key_of_a_listing_change_may_be_in_the_header() {
 
 #[tokio::test]
 async fn with_tokens_only_an_admin_changes_stocks_at_the_catalog() {
-    let folder = tempfile::tempdir().unwrap();
-    let tokens = folder.path().join("tokens.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let tokens = directory.path().join("tokens.toml");
     let entry = |scope: &str| format!("[[token]]\nname = {scope:?}\nhash = {:?}\nscopes = [{scope:?}]\n", hash(scope));
     std::fs::write(&tokens, ["read", "trade", "manage", "admin"].map(entry).concat()).unwrap();
     let mut cluster = Cluster::start().await;
@@ -371,8 +371,8 @@ async fn with_tokens_only_an_admin_changes_stocks_at_the_catalog() {
 async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_leader_or_a_stop() {
     let cluster = Cluster::start().await;
     let leader = &cluster.leader;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let url = format!("{}/admin/stocks", catalog.url);
     let restock = async || {
@@ -402,9 +402,9 @@ async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_le
 async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
     use Identity::{Catalog, Frontend, Operator, Replica};
     let processes = [Frontend, Catalog, Replica(3), Operator];
-    let folder = tempfile::tempdir().unwrap();
-    certificates::write(folder.path(), processes).unwrap();
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    certificates::write(directory.path(), processes).unwrap();
+    let file = |name: &str| directory.path().join(name).display().to_string();
     let mut cluster = Cluster::start().await;
     cluster.config.tls = Some(TlsConfig {
         authority: file("authority.pem"),
@@ -437,8 +437,8 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
 async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     // A wait ends after one TTL. This one survives any stall that the link survives.
     let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     let name = StockName::new("GameStart").unwrap();
     let fetch = FrontendToCatalog::Fetch([false, true].map(|for_cache| Fetch { name, for_cache }).into());

@@ -27,10 +27,10 @@ async fn with_many_stocks() -> (Cluster, RunningCatalog, TempDir) {
     let mut cluster = Cluster::start().await;
     cluster.stocks =
         names().iter().map(|name| format!("[[stock]]\nname = \"{name}\"\nprice = 1\nquantity = 9\n")).collect();
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_ready().await;
-    (cluster, catalog, folder)
+    (cluster, catalog, directory)
 }
 
 /// Returns the names in a list and its `next_after`. Checking so long a list against the API description takes long.
@@ -47,20 +47,20 @@ async fn receive(link: &mut Link<FrontendToCatalog, CatalogToFrontend>) -> Optio
 
 #[tokio::test]
 async fn a_long_stocks_file_is_listed_in_several_requests_and_survives_a_restart() {
-    let (cluster, catalog, folder) = with_many_stocks().await;
+    let (cluster, catalog, directory) = with_many_stocks().await;
     let requests = cluster.leader.listed.lock().clone();
     assert!(requests.len() >= 3, "{} requests", requests.len());
     assert_eq!(requests.concat(), names());
     assert_eq!(list(&catalog, "").await, (names(), Value::Null));
     catalog.stop().await;
-    let catalog = cluster.catalog(folder.path()).await;
+    let catalog = cluster.catalog(directory.path()).await;
     assert_eq!(list(&catalog, "consistency=stale").await, (names(), Value::Null));
     catalog.stop().await;
 }
 
 #[tokio::test]
 async fn the_pages_of_stocks_have_every_stock_once() {
-    let (_cluster, catalog, _folder) = with_many_stocks().await;
+    let (_cluster, catalog, _directory) = with_many_stocks().await;
     let names = names();
     for (limit, size) in [(String::new(), PAGE_STOCKS_DEFAULT), (format!("&limit={PAGE_STOCKS_MAX}"), PAGE_STOCKS_MAX)]
     {
@@ -76,7 +76,7 @@ async fn the_pages_of_stocks_have_every_stock_once() {
 
 #[tokio::test]
 async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation_of_all_that_it_has() {
-    let (cluster, catalog, _folder) = with_many_stocks().await;
+    let (cluster, catalog, _directory) = with_many_stocks().await;
     let names = names();
     let mut link = catalog.connect().await;
     for part in names.chunks(FETCHES_MAX) {
@@ -103,7 +103,7 @@ async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation
 
 #[tokio::test]
 async fn a_long_announcement_invalidates_every_stock_and_their_lookups_fail_if_the_entry_never_comes() {
-    let (cluster, catalog, _folder) = with_many_stocks().await;
+    let (cluster, catalog, _directory) = with_many_stocks().await;
     let names = names();
     let mut link = catalog.connect().await;
     for part in names.chunks(FETCHES_MAX) {
@@ -122,8 +122,8 @@ async fn a_long_announcement_invalidates_every_stock_and_their_lookups_fail_if_t
 #[tokio::test]
 async fn a_message_with_one_name_too_many_closes_the_link_instead_of_being_cut() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     // The name is short, so that the number of names closes the link and not the size of the message.
     let name: StockName = "BoarCo".parse().unwrap();

@@ -29,21 +29,21 @@ pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
     data.and_then(config_of).or_else(of_script).unwrap_or_else(|| nearest_config(has_url))
 }
 
-/// Searches for a configuration file: in the checkout that contains the current folder, then in the checkout that
+/// Searches for a configuration file: in the checkout that contains the current directory, then in the checkout that
 /// contains this program, and then in `/etc/bazaar`.
 ///
-/// If the user gave `--url` (`has_url`), the cluster is already named, so parent folders are not searched.
+/// If the user gave `--url` (`has_url`), the cluster is already named, so parent directories are not searched.
 pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_DEFAULT).exists() {
         return CONFIG_DEFAULT.into();
     }
     if !has_url {
-        // Accept only the user's own files, because anybody can write to some parent folders, such as /tmp.
+        // Accept only the user's own files, because anybody can write to some parent directories, such as /tmp.
         let is_own = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.uid() == geteuid().as_raw());
         for start in [env::current_dir(), env::current_exe()].into_iter().flatten() {
-            if let Some(file) = start.ancestors().map(|folder| folder.join(CONFIG_DEFAULT)).find(is_own) {
-                // A second cluster can have its own folder within the checkout, so prefer a `cluster.toml` in the
-                // current folder.
+            if let Some(file) = start.ancestors().map(|directory| directory.join(CONFIG_DEFAULT)).find(is_own) {
+                // A second cluster can have its own directory within the checkout, so prefer a `cluster.toml` in the
+                // current directory.
                 return Some(PathBuf::from("cluster.toml")).filter(is_own).unwrap_or(file);
             }
         }
@@ -51,7 +51,7 @@ pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_INSTALLED).exists() { CONFIG_INSTALLED.into() } else { CONFIG_DEFAULT.into() }
 }
 
-/// Whether the configuration is in the folder that the package, Compose and Kubernetes use.
+/// Whether the configuration is in the directory that the package, Compose and Kubernetes use.
 pub(crate) fn is_installed(config: &Path) -> bool {
     std::path::absolute(config).is_ok_and(|config| config.parent() == Path::new(CONFIG_INSTALLED).parent())
 }
@@ -63,15 +63,15 @@ pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
 }
 
 /// Chooses the data directory for a command without `--data`. It is called `data`, and lies beside the configuration
-/// file, or beside the file's folder if that is called `config`.
+/// file, or beside the file's directory if that is called `config`.
 pub(crate) fn implied_data(config: &Path) -> PathBuf {
-    // Data does not belong in /etc. So with the installed configuration, use `data` in the current folder.
+    // Data does not belong in /etc. So with the installed configuration, use `data` in the current directory.
     if config == Path::new(CONFIG_INSTALLED) {
         return "data".into();
     }
     let config = std::path::absolute(config).unwrap_or_else(|_| config.to_owned());
     match config.parent() {
-        Some(folder) if folder.ends_with("config") => folder.with_file_name("data"),
+        Some(directory) if directory.ends_with("config") => directory.with_file_name("data"),
         _ => config.with_file_name("data"),
     }
 }

@@ -106,20 +106,20 @@ pub(crate) fn ignores_hangup() -> bool {
     }
 }
 
-/// Whether a file system is mounted at `folder`. Such a folder cannot be renamed.
+/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
+pub(crate) fn is_mount_point(directory: &Path) -> io::Result<bool> {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
     // Ask the kernel directly, because comparing device numbers would miss a bind mount within one disk.
-    let status = statx(CWD, folder, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
+    let status = statx(CWD, directory, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
     Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Whether a file system is mounted at `folder`. Such a folder cannot be renamed.
+/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
+pub(crate) fn is_mount_point(directory: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
 
-    Ok(fs::metadata(folder)?.dev() != fs::metadata(folder.join(".."))?.dev())
+    Ok(fs::metadata(directory)?.dev() != fs::metadata(directory.join(".."))?.dev())
 }

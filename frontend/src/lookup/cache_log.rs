@@ -70,8 +70,8 @@ mod tests {
 
     #[tokio::test]
     async fn every_queued_line_is_written_in_order_with_its_first_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("cache.log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cache.log");
         let names = |line: usize| (line..).map(|number| format!("S{number}"));
         let lines = 0..2 * QUEUED_LINES_MAX + 1;
         let (sender, queued) = mpsc::channel(lines.len());

@@ -63,8 +63,8 @@ async fn without_a_renewal_lookups_bypass_the_cache() {
 
 #[tokio::test]
 async fn the_cache_log_lists_the_names_after_each_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("cache.log");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("cache.log");
     let bazaar = bazaar_with(&format!("cache_size = 2\ncache_log = {:?}", path.to_str().unwrap())).await;
     for name in ["GameStart", "BoarCo", "GameStart", "MenhirCo"] {
         bazaar.get(&format!("/stocks/{name}")).await;
@@ -76,11 +76,11 @@ async fn the_cache_log_lists_the_names_after_each_change() {
 
 #[tokio::test]
 async fn with_tls_only_the_catalog_and_operators_drop_stocks_and_a_monitor_gets_only_metrics() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let processes = [Frontend, Catalog, Replica(1), Operator, Monitor];
-    certificates::write(folder.path(), processes).unwrap();
-    let [authority, certificate, key] =
-        ["authority.pem", "{process}.pem", "{process}.key"].map(|name| folder.path().join(name).display().to_string());
+    certificates::write(directory.path(), processes).unwrap();
+    let [authority, certificate, key] = ["authority.pem", "{process}.pem", "{process}.key"]
+        .map(|name| directory.path().join(name).display().to_string());
     // The fakes have no TLS, so this frontend never gets ready. These routes do not need that.
     let bazaar =
         start(&format!("[tls]\nauthority = {authority:?}\ncertificate = {certificate:?}\nkey = {key:?}"), 0).await;

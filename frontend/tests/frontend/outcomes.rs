@@ -83,14 +83,14 @@ async fn an_invalid_request_says_nothing_about_its_key() {
 
 #[tokio::test]
 async fn a_refused_token_says_nothing_about_the_key() {
-    let (bazaar, _folder) = guarded("").await;
+    let (bazaar, _directory) = guarded("").await;
     check_outcomes(&bazaar, (401, UNKNOWN_TOKEN), "", |request| request.bearer_auth("revoked")).await;
     check_outcomes(&bazaar, (403, "lacks the scope 'trade'"), "", |request| request.bearer_auth("page")).await;
 }
 
 #[tokio::test]
 async fn a_key_counts_wherever_the_client_may_have_put_it() {
-    let (bazaar, _folder) = guarded("").await;
+    let (bazaar, _directory) = guarded("").await;
     let restock = r#"{"action":"adjust","name":"GameStart","quantity":1}"#;
     for request in [
         bazaar.post_to("/orders").header("x-idempotency-key", "k").body(TRADE),

@@ -200,14 +200,14 @@ fn writes() -> Vec<Case> {
 }
 
 async fn with_tokens(more: &str) -> (Bazaar, TempDir) {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let entry = |Token { name, scopes, account }| {
         let account = account.map_or(String::new(), |account| format!("account = {account:?}\n"));
         format!("[[token]]\nname = {name:?}\nhash = {:?}\nscopes = {scopes:?}\n{account}", hash(name))
     };
-    let file = folder.path().join("tokens.toml");
+    let file = directory.path().join("tokens.toml");
     fs::write(&file, TOKENS.map(entry).concat()).unwrap();
-    (bazaar_with(&format!("[auth]\ntokens = \"{}\"\n{more}", file.display())).await, folder)
+    (bazaar_with(&format!("[auth]\ntokens = \"{}\"\n{more}", file.display())).await, directory)
 }
 
 /// Sends the request of `case`, and checks the response and what has reached the leader.
@@ -255,8 +255,8 @@ fn check_identity(operation: &Operation, sender: Sender, case: &Case) {
 #[tokio::test]
 async fn every_route_and_field_is_open_to_exactly_the_senders_with_its_permission() {
     let open = bazaar().await;
-    let (guarded, _folder) = with_tokens("").await;
-    let (readable, _other_folder) = with_tokens("anonymous_reads = true").await;
+    let (guarded, _directory) = with_tokens("").await;
+    let (readable, _other_directory) = with_tokens("anonymous_reads = true").await;
     let mut senders = vec![
         (&open, Sender::TokensAreOff),
         (&guarded, Sender::Nobody),
@@ -275,7 +275,7 @@ async fn every_route_and_field_is_open_to_exactly_the_senders_with_its_permissio
 
 #[tokio::test]
 async fn a_forbidden_field_is_noticed_at_the_end_of_the_largest_request() {
-    let (bazaar, _folder) = with_tokens("").await;
+    let (bazaar, _directory) = with_tokens("").await;
     let list = |field: &str, count: usize, each: &str, last: &str| {
         format!(r#"{{"{field}":[{}{}]}}"#, (line(each) + ",").repeat(count - 1), line(&format!("{each}{last}")))
     };
@@ -329,7 +329,7 @@ async fn the_table_has_every_described_route_with_its_prices_and_accounts() {
 
 #[tokio::test]
 async fn a_bound_token_reads_only_its_own_account_and_an_anonymous_sender_none() {
-    let (bazaar, _folder) = with_tokens("anonymous_reads = true").await;
+    let (bazaar, _directory) = with_tokens("anonymous_reads = true").await;
     for owner in ["bob", "alice"] {
         bazaar.shared.world().add_order("BoarCo", owner);
         bazaar.shared.world().add_hold("trader", owner, 1);
@@ -367,7 +367,7 @@ async fn a_bound_token_reads_only_its_own_account_and_an_anonymous_sender_none()
 /// A token keeps its keys when it is bound to another account.
 #[tokio::test]
 async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
-    let (bazaar, _folder) = with_tokens("").await;
+    let (bazaar, _directory) = with_tokens("").await;
     let token = "alice-trades";
     let post = |path, key, body| bazaar.post_to(path).bearer_auth(token).header("idempotency-key", key).json(&body);
     let trade = || post("/orders", "trade", json!({"name": "GameStart", "type": "buy", "quantity": 1}));
@@ -390,7 +390,7 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
 
 #[tokio::test]
 async fn events_name_another_token_only_to_a_sender_that_sees_all_accounts() {
-    let (bazaar, _folder) = with_tokens("").await;
+    let (bazaar, _directory) = with_tokens("").await;
     let trade = bazaar.post_to("/orders").bearer_auth("alice-trades").body(line(""));
     assert_eq!(send(trade).await.status, 200);
     for (token, sees_name) in [("reader", true), ("alice-reads", false), ("alice-trades", true)] {
@@ -409,7 +409,7 @@ async fn events_name_another_token_only_to_a_sender_that_sees_all_accounts() {
 
 #[tokio::test]
 async fn the_key_of_a_basket_shows_nothing_once_its_token_is_bound_to_another_account() {
-    let (bazaar, _folder) = with_tokens("").await;
+    let (bazaar, _directory) = with_tokens("").await;
     let token = "alice-trades";
     for (id, owner) in [(1, "alice"), (2, "bob")] {
         let mut world = bazaar.shared.world();

@@ -86,7 +86,7 @@ async fn the_dashboard_is_empty_without_a_token() {
 
 #[tokio::test]
 async fn a_playground_command_needs_permission_to_trade() {
-    let (_folder, options) = playground_options();
+    let (_directory, options) = playground_options();
     let (bazaar, _dir) = guarded_of(options, "").await;
     let command = || {
         let own = format!("http://{}", bazaar.public);

@@ -172,24 +172,24 @@ async fn a_log_entry_of_an_unreachable_replica_is_an_error() {
 }
 
 async fn playground() -> (TempDir, Bazaar) {
-    let (folder, options) = playground_options();
-    (folder, bazaar_of(options, "").await)
+    let (directory, options) = playground_options();
+    (directory, bazaar_of(options, "").await)
 }
 
 /// A playground with a fake `bazaar` that prints its arguments.
 pub(crate) fn playground_options() -> (TempDir, Options) {
     // The system's temporary directory may be mounted with noexec.
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let script = folder.path().join("bazaar");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let script = directory.path().join("bazaar");
     let prints = "#!/bin/sh\necho \"$1 $2 $3\"\n[ \"$3\" != 3 ] || { echo gone >&2; exit 1; }\n";
     // A command for replica 2 waits for a file.
     let waits = "[ \"$3\" != 2 ] || { d=${0%/*}; echo > \"$d/begun\"; until [ -e \"$d/go\" ]; do sleep 0.05; done; }\n";
     fs::write(&script, format!("{prints}{waits}")).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::write(folder.path().join("playground-token"), TOKEN).unwrap();
-    fs::write(folder.path().join("cluster.toml"), "").unwrap();
-    let playground = Playground::open(&script, folder.path(), &folder.path().join("cluster.toml")).unwrap();
-    (folder, Options { playground: Some(playground), ..Options::default() })
+    fs::write(directory.path().join("playground-token"), TOKEN).unwrap();
+    fs::write(directory.path().join("cluster.toml"), "").unwrap();
+    let playground = Playground::open(&script, directory.path(), &directory.path().join("cluster.toml")).unwrap();
+    (directory, Options { playground: Some(playground), ..Options::default() })
 }
 
 async fn command(bazaar: &Bazaar, token: &str, origin: &str, body: Value) -> Answer {
@@ -208,7 +208,7 @@ async fn without_a_playground_commands_are_404() {
 
 #[tokio::test]
 async fn playground_commands_need_the_token_and_the_dashboards_origin() {
-    let (_folder, bazaar) = playground().await;
+    let (_directory, bazaar) = playground().await;
     assert!(bazaar.get("/ui").await.text.contains("id=\"playground-result\""));
     let own = format!("http://{}", bazaar.public);
     let kill = || json!({ "verb": "kill", "name": "1" });
@@ -227,7 +227,7 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
 
 #[tokio::test]
 async fn invalid_playground_commands_are_400_and_failed_ones_return_the_reason() {
-    let (_folder, bazaar) = playground().await;
+    let (_directory, bazaar) = playground().await;
     let own = format!("http://{}", bazaar.public);
     for (body, reason) in [
         (json!({ "verb": "stop", "name": "1" }), "got stop"),
@@ -243,12 +243,14 @@ async fn invalid_playground_commands_are_400_and_failed_ones_return_the_reason()
 
 #[tokio::test]
 async fn a_command_continues_after_its_browser_has_disconnected() {
-    let (folder, bazaar) = playground().await;
+    let (directory, bazaar) = playground().await;
     let own = format!("http://{}", bazaar.public);
     let kill = |name: &str| json!({ "verb": "kill", "name": name });
     let request = bazaar.post_to("/ui/control").header("X-Playground-Token", TOKEN).header("Origin", &own);
     let asking = tokio::spawn(request.json(&kill("2")).send());
-    wait_until("the command has begun", || async { folder.path().join("begun").exists().then_some(()) }).await.unwrap();
+    wait_until("the command has begun", || async { directory.path().join("begun").exists().then_some(()) })
+        .await
+        .unwrap();
     asking.abort();
     assert!(asking.await.unwrap_err().is_cancelled());
     // The connection is closed now or soon, but the command is still running.
@@ -256,7 +258,7 @@ async fn a_command_continues_after_its_browser_has_disconnected() {
         let refused = command(&bazaar, TOKEN, &own, kill("1")).await;
         refused.assert_error(503, "overloaded", "another command is running");
     }
-    fs::write(folder.path().join("go"), "").unwrap();
+    fs::write(directory.path().join("go"), "").unwrap();
     let done = async { while command(&bazaar, TOKEN, &own, kill("1")).await.status != 200 {} };
     tokio::time::timeout(WAIT_MAX, done).await.expect("the next command can run");
 }

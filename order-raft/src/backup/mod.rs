@@ -23,7 +23,7 @@
 //!
 //! - A restore and a recovery never change their sources, which may be the last copies.
 //! - The orders in a backup, a fetched state or a recovered state are checked against their digest before use.
-//! - The result is built in a draft folder, and gets its final name only when it is complete and durable.
+//! - The result is built in a draft directory, and gets its final name only when it is complete and durable.
 //! - A new cluster has a new id. A surviving replica of the old cluster therefore cannot mix its log with the new one.
 //!
 //! Begin with [`restore::restore`]. A recovery ends with the same steps.

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::restore::check_content;
 use crate::{
-    raft::{data_dir::REPLACEMENT_FOLDER, log_store::LogBounds},
+    raft::{data_dir::REPLACEMENT_DIRECTORY, log_store::LogBounds},
     snapshot_dir::SnapshotDir,
     state_machine::{
         snapshot::{Generations, current_generation, stored_checkpoints},
@@ -38,8 +38,8 @@ use crate::{
 /// The route of the admin listener. It takes a [`StateRequest`], and responds with a backup.
 pub(crate) const STATE_PATH: &str = "/admin/state";
 
-/// The folder in which a replacement is built, until it is complete and verified.
-const DRAFT_FOLDER: &str = "replacement.partial";
+/// The directory in which a replacement is built, until it is complete and verified.
+const DRAFT_DIRECTORY: &str = "replacement.partial";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for another replica to begin sending. It is long, because that replica first reads its whole state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -70,11 +70,11 @@ pub(crate) async fn obtain(
     caller: &Caller,
     request: &StateRequest,
 ) -> Result<()> {
-    let folder = data.join(REPLACEMENT_FOLDER);
+    let directory = data.join(REPLACEMENT_DIRECTORY);
     let through = request.through;
     // Whether an earlier attempt has left a replacement that includes the log index `through`.
     let reaches = move || {
-        let position = if folder.exists() { StateDb::position_in(&folder).ok() } else { None };
+        let position = if directory.exists() { StateDb::position_in(&directory).ok() } else { None };
         position.and_then(|position| position.last_applied).is_some_and(|last| last.index >= through)
     };
     let has_one = offload(reaches).await;
@@ -115,7 +115,7 @@ pub(crate) async fn obtain(
 /// includes every entry that `log` has purged. Without one, an empty state will do if the log still begins at index 0.
 /// Returns whether there is a replacement now. Blocks.
 pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
-    let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
+    let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     for checkpoint in stored_checkpoints(data).iter().rev() {
         let reaches = StateDb::position_in(checkpoint).is_ok_and(|found| found.last_applied >= log.purged);
         if reaches && StateDb::verify(checkpoint).is_ok() {
@@ -133,11 +133,13 @@ pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
 
 /// Deletes the replacement, complete or not.
 pub(crate) async fn discard(data: &Path) -> Result<()> {
-    for folder in
-        [REPLACEMENT_FOLDER, DRAFT_FOLDER].map(|name| data.join(name)).into_iter().filter(|folder| folder.exists())
+    for directory in [REPLACEMENT_DIRECTORY, DRAFT_DIRECTORY]
+        .map(|name| data.join(name))
+        .into_iter()
+        .filter(|directory| directory.exists())
     {
-        let removed = tokio::fs::remove_dir_all(&folder).await;
-        removed.with_context(|| format!("cannot delete {}", folder.display()))?;
+        let removed = tokio::fs::remove_dir_all(&directory).await;
+        removed.with_context(|| format!("cannot delete {}", directory.display()))?;
     }
     Ok(())
 }
@@ -145,7 +147,7 @@ pub(crate) async fn discard(data: &Path) -> Result<()> {
 /// Moves the replacement into place as the replica's state. The damaged state must have been set aside before. Blocks.
 pub(crate) fn install(data: &Path) -> Result<()> {
     let generations = Generations::open(data)?;
-    generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_FOLDER))?)
+    generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_DIRECTORY))?)
 }
 
 /// Asks the replica at the URL `server` for its state. Returns the response, whose body has not been read yet.
@@ -177,10 +179,10 @@ async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRe
     received.and(unpacked)
 }
 
-/// Unpacks a received state into the draft folder, and verifies it. If it meets `request`, it becomes the replacement.
+/// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the replacement.
 /// Blocks.
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
-    let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
+    let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
     let manifest = read_archive(archive, &mut draft.clone())?.manifest;
     ensure!(manifest.cluster_id == request.cluster_id, "it belongs to cluster {}", manifest.cluster_id);
@@ -190,10 +192,10 @@ fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()>
     complete(&draft, data)
 }
 
-/// Durably renames the draft folder, which marks it as a complete replacement.
+/// Durably renames the draft directory, which marks it as a complete replacement.
 fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
     draft.sync()?;
-    fs::rename(&draft.path, data.join(REPLACEMENT_FOLDER))?;
+    fs::rename(&draft.path, data.join(REPLACEMENT_DIRECTORY))?;
     Ok(File::open(data)?.sync_all()?)
 }
 
@@ -234,12 +236,12 @@ mod tests {
     #[test]
     fn a_draft_is_synced_before_it_becomes_the_replacement() {
         let data = tempfile::tempdir().unwrap();
-        let draft = SnapshotDir { path: data.path().join(DRAFT_FOLDER) };
+        let draft = SnapshotDir { path: data.path().join(DRAFT_DIRECTORY) };
         fs::create_dir(&draft.path).unwrap();
         // Only the sync opens the files, and it cannot open this one.
         std::os::unix::fs::symlink("nowhere", draft.path.join("file")).unwrap();
         let error = complete(&draft, data.path()).unwrap_err();
         assert_eq!(error.downcast_ref().map(io::Error::kind), Some(io::ErrorKind::NotFound));
-        assert!(!data.path().join(REPLACEMENT_FOLDER).exists());
+        assert!(!data.path().join(REPLACEMENT_DIRECTORY).exists());
     }
 }

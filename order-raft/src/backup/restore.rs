@@ -25,7 +25,7 @@ use crate::{
         identity::{Identity, new_cluster_id},
     },
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY},
         log_store::{LogOwner, LogStore},
         types::{LogId, RaftId, StoredMembership},
     },
@@ -40,7 +40,7 @@ use crate::{
 /// Unix time in milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers
 /// until the year 2255.
 const BASKETS_PER_MS_MAX: u64 = 1_000;
-const DRAFT_FOLDER: &str = "restore.partial";
+const DRAFT_DIRECTORY: &str = "restore.partial";
 
 /// Restores a backup: creates the directory `data` with one data directory for each replica in `config`. Together they
 /// form a new cluster. `data` must be missing or empty; if this fails, it is unchanged. The path `-` reads the backup
@@ -104,7 +104,7 @@ fn initial_membership(config: &ClusterConfig, last_applied: LogId) -> StoredMemb
 }
 
 /// The name of a replica's data directory inside the directory of the new cluster.
-fn replica_folder(replica: ReplicaId) -> String {
+fn replica_directory(replica: ReplicaId) -> String {
     format!("replica-{replica}")
 }
 
@@ -117,11 +117,11 @@ fn make_replica(
     last_applied: LogId,
     state: &SnapshotDir,
 ) -> Result<()> {
-    let data = DataDir::open(&root.join(replica_folder(replica)), DATA_KIND, DATA_FORMAT)?;
+    let data = DataDir::open(&root.join(replica_directory(replica)), DATA_KIND, DATA_FORMAT)?;
     bootstrap_from(data.path(), state)?;
     let owner = LogOwner { cluster_id: cluster_id.to_owned(), id: RaftId::initial(replica) };
     // The callback for fatal faults can be empty, because the calls below also return each failure as an error.
-    let mut log = LogStore::open(&data.path().join(LOG_FOLDER), |_fault| {})?;
+    let mut log = LogStore::open(&data.path().join(LOG_DIRECTORY), |_fault| {})?;
     block_on(log.continue_after(last_applied, owner.id)).context("cannot write its Raft log")?;
     block_on(log.claim(&owner)).context("cannot write its Raft log")?;
     block_on(log.close()).context("cannot write its Raft log")?;
@@ -142,12 +142,12 @@ impl DraftDir {
     /// Creates the draft directory inside `data`, which must be missing or empty.
     pub(super) fn begin(data: &Path) -> Result<Self> {
         let shown = data.display();
-        let path = data.join(DRAFT_FOLDER);
+        let path = data.join(DRAFT_DIRECTORY);
         let is_new = match fs::read_dir(data) {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    if name == DRAFT_FOLDER {
+                    if name == DRAFT_DIRECTORY {
                         let path = path.display();
                         bail!("{path} exists; if no other restore is running, delete it and try again");
                     }
@@ -207,9 +207,9 @@ impl DraftDir {
         write(CLUSTER_ID_FILE, &format!("{cluster_id}\n"))?;
         write(BOOTSTRAPPED_FILE, "")?;
         let replicas: Vec<ReplicaId> = config.replicas.iter().map(|replica| replica.id).collect();
-        let folders = replicas.iter().map(|replica| replica_folder(*replica));
+        let directories = replicas.iter().map(|replica| replica_directory(*replica));
         // Move these two files last: without them, an incomplete restore is not used as a cluster.
-        let names: Vec<String> = folders.chain([CLUSTER_ID_FILE, BOOTSTRAPPED_FILE].map(str::to_owned)).collect();
+        let names: Vec<String> = directories.chain([CLUSTER_ID_FILE, BOOTSTRAPPED_FILE].map(str::to_owned)).collect();
         self.finish(&names)?;
         let term = last.leader_id.term;
         let index = last.index;
@@ -217,7 +217,7 @@ impl DraftDir {
         Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders: totals.orders, digest })
     }
 
-    /// Makes the draft durable, and then moves the files and folders `names` into the target directory, in that order.
+    /// Makes the draft durable, and then moves the files and directories `names` into the target directory, in that order.
     fn finish(self, names: &[String]) -> Result<()> {
         sync_all(&self.path).with_context(|| format!("cannot sync {}", self.path.display()))?;
         for (moved, name) in names.iter().enumerate() {
@@ -232,7 +232,8 @@ impl DraftDir {
             }
         }
         let parent = self.data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let synced = [self.data.as_path(), parent].into_iter().try_for_each(|folder| File::open(folder)?.sync_all());
+        let synced =
+            [self.data.as_path(), parent].into_iter().try_for_each(|directory| File::open(directory)?.sync_all());
         synced.with_context(|| format!("cannot sync {}", self.data.display()))
     }
 }
@@ -241,7 +242,7 @@ impl Drop for DraftDir {
     /// Deletes what is left in the draft directory. After a failure, also deletes the target if `begin` has created it.
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(folder = %self.path.display(), %error, "cannot delete an unfinished restore");
+            tracing::warn!(directory = %self.path.display(), %error, "cannot delete an unfinished restore");
         }
         if self.is_new {
             // If the restore succeeded, the directory is not empty, and this fails as intended.

@@ -20,7 +20,7 @@ use super::restore::restore;
 use crate::{
     membership::{bootstrap::initial_members, identity::Identity},
     raft::{
-        data_dir::{DATA_FORMAT, LOG_FOLDER},
+        data_dir::{DATA_FORMAT, LOG_DIRECTORY},
         log_store::{LogBounds, LogOwner, LogStore, test_entries::log_id},
         types::{RaftId, Vote},
     },
@@ -48,7 +48,7 @@ admin = "127.0.0.1:1006"
 
 /// A backup, and the rows of the state from which it was taken.
 struct Backup {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     manifest: Manifest,
     checkpoint: SnapshotDir,
     rows: Vec<Row>,
@@ -56,10 +56,10 @@ struct Backup {
 
 impl Backup {
     fn take() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let db = StateDb::open(&folder.path().join("db"), Faults::new(None)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let db = StateDb::open(&directory.path().join("db"), Faults::new(None)).unwrap();
         trade(&db);
-        let checkpoint = SnapshotDir { path: folder.path().join("checkpoint") };
+        let checkpoint = SnapshotDir { path: directory.path().join("checkpoint") };
         db.checkpoint(&checkpoint.path).unwrap();
         let totals = db.totals().unwrap();
         assert_eq!((totals.orders, totals), (ORDERS, db.compute_totals().unwrap()));
@@ -75,17 +75,17 @@ impl Backup {
             files: checkpoint.files().unwrap(),
         };
         let rows = without_position(&db);
-        let backup = Self { folder, manifest, checkpoint, rows };
+        let backup = Self { directory, manifest, checkpoint, rows };
         backup.write(&backup.manifest);
         backup
     }
 
     fn file(&self) -> PathBuf {
-        self.folder.path().join("backup")
+        self.directory.path().join("backup")
     }
 
     fn data(&self) -> PathBuf {
-        self.folder.path().join("new").join("data")
+        self.directory.path().join("new").join("data")
     }
 
     fn write(&self, manifest: &Manifest) {
@@ -135,9 +135,9 @@ pub(super) fn without_position(db: &StateDb) -> Vec<Row> {
     rows
 }
 
-fn names_in(folder: &Path) -> Vec<String> {
+fn names_in(directory: &Path) -> Vec<String> {
     let mut names: Vec<String> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -158,7 +158,7 @@ async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
         assert_eq!((identity.cluster_id.as_ref(), identity.raft_id()), (Some(&restored.cluster_id), id));
         assert_eq!((identity.starts, identity.has_log), (1, true));
 
-        let mut log = LogStore::open(&root.join(LOG_FOLDER), |fault| panic!("{fault}")).unwrap();
+        let mut log = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
         assert_eq!(log.bounds(), LogBounds { first: None, last: None, purged: Some(last) });
         assert_eq!(log.owner().unwrap(), Some(LogOwner { cluster_id: restored.cluster_id.clone(), id }));
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));
@@ -181,7 +181,7 @@ async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
 fn each_restore_creates_a_new_cluster_id() {
     let backup = Backup::take();
     let first = backup.restore().unwrap().cluster_id;
-    fs::rename(backup.data(), backup.folder.path().join("first")).unwrap();
+    fs::rename(backup.data(), backup.directory.path().join("first")).unwrap();
     fs::create_dir(backup.data()).unwrap();
     assert_ne!(backup.restore().unwrap().cluster_id, first);
 }
@@ -190,7 +190,7 @@ fn each_restore_creates_a_new_cluster_id() {
 #[test]
 fn a_restore_keeps_an_existing_empty_directory() {
     let backup = Backup::take();
-    let disk = backup.folder.path().join("disk");
+    let disk = backup.directory.path().join("disk");
     fs::create_dir_all(disk.join("lost+found")).unwrap();
     let before = fs::metadata(&disk).unwrap().ino();
     fs::create_dir_all(backup.data().parent().unwrap()).unwrap();
@@ -268,8 +268,8 @@ fn a_manifest_that_does_not_match_the_files_is_rejected() {
 
 #[test]
 fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = ReplicatedState::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let state = ReplicatedState::open(directory.path()).unwrap();
     let checkpoint = state.temporary_checkpoint().unwrap().unwrap();
     let path = checkpoint.dir.path.clone();
     assert!(path.exists() && state.temporary_checkpoint().unwrap().is_none());
@@ -279,6 +279,6 @@ fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     std::mem::forget(state.temporary_checkpoint().unwrap().unwrap());
     drop(state);
     assert!(path.exists());
-    ReplicatedState::open(folder.path()).unwrap();
+    ReplicatedState::open(directory.path()).unwrap();
     assert!(!path.exists(), "the next start deletes it");
 }

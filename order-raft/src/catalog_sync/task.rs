@@ -392,13 +392,13 @@ mod tests {
 
     impl Catalog {
         /// Starts the publish task of a leader with this state, and connects to it.
-        async fn connect(folder: &std::path::Path, state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
+        async fn connect(directory: &std::path::Path, state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
             let clock = Clock::start();
             let gate = Arc::new(Gate::new(LeaseConfig::default(), Arc::clone(state), clock));
             gate.set_term(Some(1));
             let (holder, links) = CatalogHolder::new(LeaseConfig::default(), clock);
             let task = PublishTask {
-                log: LogStore::open(&folder.join("raft"), |_| {}).unwrap(),
+                log: LogStore::open(&directory.join("raft"), |_| {}).unwrap(),
                 state: Arc::clone(state),
                 gate: Arc::clone(&gate),
                 holder: Arc::clone(&holder),
@@ -438,10 +438,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_catalog_that_is_far_behind_gets_every_change_in_batches_or_the_whole_inventory() {
-        let (folder, state) = open_for_tasks();
+        let (directory, state) = open_for_tasks();
         list_many(&state, 2 * PUBLISH_CHANGES_MAX + 1, PUBLISH_CHANGES_MAX / 2);
         let inventory = state.inventory_snapshot().unwrap();
-        let (mut catalog, gate) = Catalog::connect(&folder, &state).await;
+        let (mut catalog, gate) = Catalog::connect(&directory, &state).await;
         let mut copy = Vec::new();
         for (previous, through) in [(0, 2), (2, 4), (4, 5)] {
             let sent = catalog.reply(previous, StocksChecksum::of(&copy)).await;
@@ -453,7 +453,7 @@ mod tests {
 
         // A replica that has installed a snapshot does not know the changes before it.
         let (other, installed) = open_for_tasks();
-        let snapshot = folder.join("sent");
+        let snapshot = directory.join("sent");
         state.flush_db().unwrap().checkpoint(&snapshot).unwrap();
         installed.install(&snapshot, state.summary().position.last_applied).unwrap();
         let (mut catalog, gate) = Catalog::connect(&other, &installed).await;

@@ -34,7 +34,7 @@ use crate::{
     membership::joining,
     node::read_index::ReadIndex,
     raft::{
-        data_dir::LOG_FOLDER,
+        data_dir::LOG_DIRECTORY,
         fault::Fault,
         log_store::view::{entry_view, log_view, position},
     },
@@ -149,7 +149,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
 fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
     // Count all files of the log, because the newest entries are only in RocksDB's write-ahead log. Skip a file that is
     // deleted meanwhile.
-    let files = fs::read_dir(admin.data.join(LOG_FOLDER)).into_iter().flatten();
+    let files = fs::read_dir(admin.data.join(LOG_DIRECTORY)).into_iter().flatten();
     let log_bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
     let state_bytes = admin.state.file_bytes().map_err(store_failed)?;
     // For the size per order, count only the orders in the state's files. The newest ones take no space there yet.

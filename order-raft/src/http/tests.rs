@@ -25,7 +25,7 @@ use super::{
 use crate::{
     backup::replacement::{self, StateRequest},
     node::tests::{CLUSTER, Cluster, LEADER, WAIT_MAX, buy, in_time, order_numbers, wait_until},
-    raft::data_dir::REPLACEMENT_FOLDER,
+    raft::data_dir::REPLACEMENT_DIRECTORY,
     snapshot_dir::SnapshotDir,
     state_machine::{
         store::StateDb,
@@ -167,7 +167,7 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let damaged = tempfile::tempdir().unwrap();
     let request = StateRequest { cluster_id: CLUSTER.into(), through: 0, bytes_max: u64::MAX };
     in_time(replacement::obtain(damaged.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
-    assert!(has_all_rows(&damaged.path().join(REPLACEMENT_FOLDER)));
+    assert!(has_all_rows(&damaged.path().join(REPLACEMENT_DIRECTORY)));
 }
 
 /// Only frontends check the tokens of those who trade.

@@ -152,8 +152,8 @@ mod tests {
         BootstrapPlan { cluster_id: cluster.into(), members: (1..).zip(incarnations).map(member).collect() }
     }
 
-    fn replica_2(folder: &tempfile::TempDir) -> Identity {
-        Identity::establish(folder.path(), 2, None).unwrap()
+    fn replica_2(directory: &tempfile::TempDir) -> Identity {
+        Identity::establish(directory.path(), 2, None).unwrap()
     }
 
     fn conflict(why: &str) -> Result<Action, ApiError> {
@@ -162,17 +162,17 @@ mod tests {
 
     #[test]
     fn a_replica_starts_only_a_cluster_to_which_it_agreed() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut identity = replica_2(&folder);
+        let directory = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&directory);
         let [own, other] = ["c", "d"].map(|cluster| plan(cluster, [11, identity.incarnation, 13]));
         let begin = BootstrapStep::Begin(own.clone());
         assert_eq!(check_step(&identity, &begin), conflict("has not agreed to this bootstrap plan yet"));
         let prepare = BootstrapStep::Prepare(own.clone());
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Prepare(own.clone()));
-        identity.prepare(folder.path(), own.clone()).unwrap();
+        identity.prepare(directory.path(), own.clone()).unwrap();
 
         // The plan survives a restart, and other plans are rejected.
-        let identity = replica_2(&folder);
+        let identity = replica_2(&directory);
         assert_eq!(view(&identity, &ClusterClaims::default()).prepared, Some(own.clone()));
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
@@ -193,11 +193,11 @@ mod tests {
 
     #[test]
     fn a_member_does_not_join_another_bootstrap() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut identity = replica_2(&folder);
+        let directory = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&directory);
         let own = plan("c", [11, identity.incarnation, 13]);
-        identity.prepare(folder.path(), own.clone()).unwrap();
-        identity.join(folder.path(), "c".into()).unwrap();
+        identity.prepare(directory.path(), own.clone()).unwrap();
+        identity.join(directory.path(), "c".into()).unwrap();
         assert_eq!(check_step(&identity, &BootstrapStep::Begin(own)).unwrap(), Action::Nothing);
         let other = BootstrapStep::Prepare(plan("d", [11, identity.incarnation, 13]));
         assert_eq!(
@@ -212,17 +212,17 @@ mod tests {
         let config =
             ClusterConfig::parse("[[replica]]\nid = 2\nservice = \"s2:1\"\npeers = \"p2:1\"\nadmin = \"a2:1\"\n")
                 .unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let mut identity = replica_2(&folder);
+        let directory = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&directory);
         let own = plan("c", [11, identity.incarnation, 13]);
-        identity.prepare(folder.path(), own).unwrap();
-        identity.join(folder.path(), "c".into()).unwrap();
+        identity.prepare(directory.path(), own).unwrap();
+        identity.join(directory.path(), "c".into()).unwrap();
         let members = first_members(&identity, &config).unwrap();
         assert_eq!(members.keys().map(|id| id.incarnation).collect::<Vec<_>>(), [11, identity.incarnation, 13]);
         assert_eq!(members[&identity.raft_id()].peers, "p2:1");
 
         // The replica agreed to a plan, but joined another cluster before it was carried out.
-        identity.join(folder.path(), "d".into()).unwrap();
+        identity.join(directory.path(), "d".into()).unwrap();
         assert_eq!(first_members(&identity, &config), None);
     }
 }

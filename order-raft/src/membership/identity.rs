@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::raft::{
-    data_dir::{IDENTITY_FILE, LOG_FOLDER},
+    data_dir::{IDENTITY_FILE, LOG_DIRECTORY},
     fault::Fault,
     log_store::{LogStore, SYNC_MARK_FILE},
     types::RaftId,
@@ -49,7 +49,7 @@ impl Identity {
     /// voted before.
     pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
-        let has_run = [LOG_FOLDER, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
+        let has_run = [LOG_DIRECTORY, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
@@ -58,7 +58,7 @@ impl Identity {
                     // Either the operator named the wrong directory, or a flipped bit makes the file name another
                     // replica or cluster. The log has a second copy, which tells them apart. Only damage may start a
                     // repair: a mistyped option must not set aside the files of a healthy replica.
-                    let is_confirmed = LogStore::owner_in(&data.join(LOG_FOLDER)).is_none_or(|owner| {
+                    let is_confirmed = LogStore::owner_in(&data.join(LOG_DIRECTORY)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
                     });
                     ensure!(
@@ -70,7 +70,7 @@ impl Identity {
                 // The log is created only after the cluster is recorded, so a log without a cluster id means damage,
                 // not a crash. If the replica waited to join like a new one, it could carry its log into another
                 // cluster.
-                if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
+                if found.cluster_id.is_none() && data.join(LOG_DIRECTORY).exists() {
                     bail!(Fault::damaged(format!(
                         "{} names no cluster, but the replica has a Raft log",
                         file.display()
@@ -218,34 +218,35 @@ mod tests {
 
     #[test]
     fn a_new_directory_waits_to_join_with_a_new_incarnation() {
-        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let [one, other] = folders.each_ref().map(|folder| Identity::establish(folder.path(), 1, None).unwrap());
+        let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [one, other] =
+            directories.each_ref().map(|directory| Identity::establish(directory.path(), 1, None).unwrap());
         assert_eq!(one.cluster_id, None);
         assert_ne!(one.raft_id(), other.raft_id());
-        let again = Identity::establish(folders[0].path(), 1, None).unwrap();
+        let again = Identity::establish(directories[0].path(), 1, None).unwrap();
         assert_eq!(again.raft_id(), one.raft_id(), "a restart keeps the incarnation");
     }
 
     #[test]
     fn an_identity_survives_and_counts_its_starts() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Identity::establish(folder.path(), 2, Some("c")).unwrap();
-        let second = Identity::establish(folder.path(), 2, None).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let first = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let second = Identity::establish(directory.path(), 2, None).unwrap();
         assert_eq!((first.starts, second.starts), (1, 2));
         assert_eq!((second.cluster_id.as_deref(), second.incarnation), (Some("c"), 0));
     }
 
     #[test]
     fn a_flipped_bit_is_detected_here_or_by_comparing_the_logs_owner() {
-        let folder = tempfile::tempdir().unwrap();
-        let intact = Identity::establish(folder.path(), 2, Some("c")).unwrap();
-        let file = folder.path().join("identity.json");
+        let directory = tempfile::tempdir().unwrap();
+        let intact = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let file = directory.path().join("identity.json");
         let bytes = fs::read(&file).unwrap();
         for (position, bit) in (0..bytes.len()).flat_map(|position| (0..8).map(move |bit| (position, bit))) {
             let mut flipped = bytes.clone();
             flipped[position] ^= 1 << bit;
             fs::write(&file, &flipped).unwrap();
-            if let Ok(read) = Identity::establish(folder.path(), 2, None) {
+            if let Ok(read) = Identity::establish(directory.path(), 2, None) {
                 // `claim_log` compares these two with the log's owner.
                 let same_owner = (&read.cluster_id, read.incarnation) == (&intact.cluster_id, intact.incarnation);
                 assert!(!same_owner || read.has_log == intact.has_log, "byte {position}, bit {bit}: {read:?}");
@@ -256,51 +257,51 @@ mod tests {
 
     #[test]
     fn an_implausible_start_count_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut last = Identity::establish(folder.path(), 2, Some("c")).unwrap();
-        last.change(folder.path(), |identity| identity.starts = u64::MAX).unwrap();
-        let refused = Identity::establish(folder.path(), 2, None).unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let mut last = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        last.change(directory.path(), |identity| identity.starts = u64::MAX).unwrap();
+        let refused = Identity::establish(directory.path(), 2, None).unwrap_err().to_string();
         assert!(refused.contains("identity.json is damaged"), "{refused}");
     }
 
     #[test]
     fn a_log_without_an_identity_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("raft")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("raft")).unwrap();
         for bootstrap in [None, Some("c")] {
-            let refused = Identity::establish(folder.path(), 2, bootstrap).unwrap_err().to_string();
+            let refused = Identity::establish(directory.path(), 2, bootstrap).unwrap_err().to_string();
             assert!(refused.contains("identity.json is missing"), "{refused}");
         }
     }
 
     #[test]
     fn a_replica_that_joined_a_cluster_stays_in_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut joining = Identity::establish(folder.path(), 2, None).unwrap();
-        joining.join(folder.path(), "c".into()).unwrap();
-        let again = Identity::establish(folder.path(), 2, None).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut joining = Identity::establish(directory.path(), 2, None).unwrap();
+        joining.join(directory.path(), "c".into()).unwrap();
+        let again = Identity::establish(directory.path(), 2, None).unwrap();
         assert_eq!((again.cluster_id.as_deref(), again.incarnation), (Some("c"), joining.incarnation));
     }
 
     #[test]
     fn a_change_that_cannot_be_written_has_no_effect() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut waiting = Identity::establish(folder.path(), 2, None).unwrap();
-        let error = waiting.join(&folder.path().join("gone"), "c".into()).unwrap_err().to_string();
-        assert_eq!(error, format!("cannot write {}", folder.path().join("gone/identity.json").display()));
+        let directory = tempfile::tempdir().unwrap();
+        let mut waiting = Identity::establish(directory.path(), 2, None).unwrap();
+        let error = waiting.join(&directory.path().join("gone"), "c".into()).unwrap_err().to_string();
+        assert_eq!(error, format!("cannot write {}", directory.path().join("gone/identity.json").display()));
         assert_eq!(
             waiting,
-            Identity::establish(folder.path(), 2, None).map(|found| Identity { starts: 1, ..found }).unwrap()
+            Identity::establish(directory.path(), 2, None).map(|found| Identity { starts: 1, ..found }).unwrap()
         );
     }
 
     #[test]
     fn the_directory_of_another_replica_or_cluster_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        Identity::establish(folder.path(), 2, Some("c")).unwrap();
-        let replica = Identity::establish(folder.path(), 3, None).unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let replica = Identity::establish(directory.path(), 3, None).unwrap_err().to_string();
         assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
-        let cluster = Identity::establish(folder.path(), 2, Some("d")).unwrap_err().to_string();
+        let cluster = Identity::establish(directory.path(), 2, Some("d")).unwrap_err().to_string();
         assert!(cluster.contains("belongs to cluster c"), "{cluster}");
         let waiting = tempfile::tempdir().unwrap();
         Identity::establish(waiting.path(), 2, None).unwrap();

@@ -48,7 +48,7 @@ use crate::{
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 
-/// A function that verifies the snapshot in a folder before it is sent, and may read all of it. The checksums of the
+/// A function that verifies the snapshot in a directory before it is sent, and may read all of it. The checksums of the
 /// transfer would not detect that the original is already corrupt.
 type SnapshotCheck = Arc<dyn Fn(&Path) -> anyhow::Result<()> + Send + Sync>;
 

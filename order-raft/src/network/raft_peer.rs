@@ -39,7 +39,7 @@ pub trait RaftPeer: Clone + Send + Sync + 'static {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> impl Future<Output = Result<TransferLeaderResponse<TypeConfig>>> + Send;
 
-    /// Installs a snapshot that is complete, verified and durable. The folder is deleted afterwards, so files to keep
+    /// Installs a snapshot that is complete, verified and durable. The directory is deleted afterwards, so files to keep
     /// must be moved out of it.
     fn install(
         &self,

@@ -69,7 +69,7 @@ pub struct PeerServerConfig<P> {
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     /// Called when the leader shows that this replica's log has lost an entry. The function must stop the replica.
     pub on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
-    /// The folder for received snapshots. It must be on the file system of the state that they replace.
+    /// The directory for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
     pub on_event: OnEvent,
 }
@@ -122,13 +122,13 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
     links.wait().await;
 }
 
-/// Deletes the incomplete snapshots that an earlier process has left in the folder `incoming`. A failure is only
+/// Deletes the incomplete snapshots that an earlier process has left in the directory `incoming`. A failure is only
 /// logged.
 async fn clear(incoming: IncomingRoot) {
     let cleared = tokio::task::spawn_blocking(move || incoming.clear()).await.map_err(io::Error::other);
     // The outer error is a failure of the blocking task, and the inner one is a failure of the deletion.
     if let Err(error) = cleared.and_then(|cleared| cleared) {
-        tracing::error!(%error, "cannot clear the folder for received snapshots");
+        tracing::error!(%error, "cannot clear the directory for received snapshots");
     }
 }
 
@@ -300,7 +300,7 @@ impl<P: RaftPeer> Server<P> {
         )));
     }
 
-    /// Runs file operations on a blocking thread; an error names the folder for received snapshots.
+    /// Runs file operations on a blocking thread; an error names the directory for received snapshots.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,

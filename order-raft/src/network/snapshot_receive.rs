@@ -1,4 +1,4 @@
-//! Receives a snapshot into a temporary folder, and installs it only if it is complete.
+//! Receives a snapshot into a temporary directory, and installs it only if it is complete.
 
 use std::{
     fs::{self, File},
@@ -22,11 +22,11 @@ use crate::{
 
 const PREFIX: &str = "incoming-";
 
-/// The folder in which each incoming snapshot gets a temporary folder of its own.
+/// The directory in which each incoming snapshot gets a temporary directory of its own.
 #[derive(Debug, Clone)]
 pub struct IncomingRoot {
     path: PathBuf,
-    /// The number in the name of the next temporary folder.
+    /// The number in the name of the next temporary directory.
     next: Arc<AtomicU64>,
 }
 
@@ -51,26 +51,26 @@ impl IncomingRoot {
         Ok(())
     }
 
-    /// Creates an empty folder with a new name, for the files of one incoming snapshot.
-    fn new_folder(&self) -> io::Result<IncomingFolder> {
+    /// Creates an empty directory with a new name, for the files of one incoming snapshot.
+    fn new_directory(&self) -> io::Result<IncomingDirectory> {
         let path = self.path.join(format!("{PREFIX}{}", self.next.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&self.path)?;
         fs::create_dir(&path)?;
-        Ok(IncomingFolder { path })
+        Ok(IncomingDirectory { path })
     }
 }
 
-/// The temporary folder of one snapshot. Dropping this value deletes the folder.
+/// The temporary directory of one snapshot. Dropping this value deletes the directory.
 #[derive(Debug)]
-struct IncomingFolder {
+struct IncomingDirectory {
     path: PathBuf,
 }
 
-impl Drop for IncomingFolder {
+impl Drop for IncomingDirectory {
     fn drop(&mut self) {
         match fs::remove_dir_all(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, folder = %self.path.display(), "cannot delete the folder of a received snapshot");
+                tracing::warn!(%error, directory = %self.path.display(), "cannot delete the directory of a received snapshot");
             }
             _ => {}
         }
@@ -80,7 +80,7 @@ impl Drop for IncomingFolder {
 /// A snapshot that is being received. Its methods block.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
-    folder: IncomingFolder,
+    directory: IncomingDirectory,
     offer: SnapshotOffer,
     /// The index in `offer.files` of the file that the next chunk belongs to.
     position: usize,
@@ -89,15 +89,15 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Checks the offer and the free disk space, and creates the folder.
+    /// Checks the offer and the free disk space, and creates the directory.
     pub fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
-        // The names come from the network and become paths, so they must not lead out of the folder.
+        // The names come from the network and become paths, so they must not lead out of the directory.
         check_manifest(&offer.files)?;
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
-        let folder = root.new_folder()?;
+        let directory = root.new_directory()?;
         // Reject the snapshot before it fills the disk, because a failed write to the log would end the process.
         require_room(&root.path, bytes)?;
-        let mut incoming = Self { folder, offer, position: 0, open: None };
+        let mut incoming = Self { directory, offer, position: 0, open: None };
         incoming.open_next()?;
         Ok(incoming)
     }
@@ -118,7 +118,7 @@ impl IncomingSnapshot {
     }
 
     fn path(&self) -> &Path {
-        &self.folder.path
+        &self.directory.path
     }
 
     /// Appends the next received bytes to the current file of the snapshot, and moves on to the next file when this one
@@ -145,26 +145,26 @@ impl IncomingSnapshot {
         if let Some(file) = self.offer.files.get(self.position) {
             return Err(mismatch(&format!("the transfer ended before the end of '{}'", file.name)));
         }
-        let dir = SnapshotDir { path: self.folder.path.clone() };
+        let dir = SnapshotDir { path: self.directory.path.clone() };
         // Raft purges its log after the installation. These files are then the only copy of the entries on this
         // replica, so they must be durable first.
         dir.sync()?;
         dir.verify(&self.offer.files)?;
-        Ok(ReceivedSnapshot { folder: self.folder, offer: self.offer })
+        Ok(ReceivedSnapshot { directory: self.directory, offer: self.offer })
     }
 }
 
 /// A complete and verified snapshot.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
-    folder: IncomingFolder,
+    directory: IncomingDirectory,
     offer: SnapshotOffer,
 }
 
 impl ReceivedSnapshot {
-    /// The folder with the files. It is deleted when this value is dropped.
+    /// The directory with the files. It is deleted when this value is dropped.
     pub fn path(&self) -> &Path {
-        &self.folder.path
+        &self.directory.path
     }
 
     /// The last log entry that the snapshot covers.
@@ -180,11 +180,11 @@ impl ReceivedSnapshot {
         (leader.term, EventDetails::SnapshotInstalled { from: leader.voted_for.replica, index, bytes })
     }
 
-    /// Hands the snapshot to Raft. The installation runs in its own task, because the folder must exist until the state
+    /// Hands the snapshot to Raft. The installation runs in its own task, because the directory must exist until the state
     /// machine is done with it, even if the sender disconnects.
     pub(super) async fn install<P: RaftPeer>(self, peer: P) -> anyhow::Result<SnapshotResponse<TypeConfig>> {
         let task = tokio::spawn(async move {
-            let received = SnapshotDir { path: self.folder.path.clone() };
+            let received = SnapshotDir { path: self.directory.path.clone() };
             peer.install(self.offer.vote, self.offer.meta, received).await
         });
         task.await?

@@ -50,7 +50,7 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
     let (files, mut chunks) = run_blocking(move || {
         let files = dir.files()?;
-        // Open all files now. During a slow transfer, newer snapshots can replace this one, and its folder is deleted.
+        // Open all files now. During a slow transfer, newer snapshots can replace this one, and its directory is deleted.
         let opened = files.iter().map(|file| Ok((File::open(dir.path.join(&file.name))?, file.bytes)));
         let chunks = Chunks { files: opened.collect::<io::Result<_>>()? };
         Ok((files, chunks))

@@ -20,7 +20,7 @@ use crate::{
     membership::is_quorum,
     network::messages::{LinkKind, ToPeer},
     raft::{
-        data_dir::{Part, free_copy_folder},
+        data_dir::{Part, free_copy_directory},
         types::RaftId,
     },
     state_machine::index_of,
@@ -75,7 +75,7 @@ async fn watch_damage(node: &Node) -> ! {
 /// Prepares the repair of `part`, and succeeds if the replica may leave now. The error says what the repair waits for.
 /// `applied` is the log index that this replica had applied one round ago.
 async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
-    free_copy_folder(&node.data)?;
+    free_copy_directory(&node.data)?;
     if part == Part::State {
         let request = StateRequest {
             cluster_id: node.cluster_id.clone(),

@@ -32,17 +32,17 @@ pub const DATA_FORMAT: u32 = 10;
 /// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
-pub(crate) const LOG_FOLDER: &str = "raft";
-/// The folder with a state that is ready to replace a damaged one. It gets this name only when it is complete, verified
+pub(crate) const LOG_DIRECTORY: &str = "raft";
+/// The directory with a state that is ready to replace a damaged one. It gets this name only when it is complete, verified
 /// and durable.
-pub(crate) const REPLACEMENT_FOLDER: &str = "replacement";
-/// The file that marks the log as damaged, and says why. While it exists, the replica does not use its log. Each folder
+pub(crate) const REPLACEMENT_DIRECTORY: &str = "replacement";
+/// The file that marks the log as damaged, and says why. While it exists, the replica does not use its log. Each directory
 /// `damaged-N` has such a file too, with the reason for that repair.
 pub(crate) const REASON_FILE: &str = "DAMAGED";
 /// The file that marks a replica whose orders differ from those of the others. While it exists, the replica uses
 /// neither its log nor its state.
 const DIVERGED_FILE: &str = "DIVERGED";
-/// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
+/// A replica with this many directories `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
 const REPAIRS_MAX: usize = 3;
 
@@ -57,11 +57,11 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// The files and folders in the data directory that make up this part. The event file belongs to neither part, nor
+    /// The files and directories in the data directory that make up this part. The event file belongs to neither part, nor
     /// do files that an operator has added.
     pub(crate) fn files(self) -> &'static [&'static str] {
         match self {
-            Self::Log => &[IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE],
+            Self::Log => &[IDENTITY_FILE, LOG_DIRECTORY, SYNC_MARK_FILE],
             Self::State => &["snapshots", "state"],
         }
     }
@@ -100,31 +100,31 @@ pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     Ok(None)
 }
 
-/// The paths of all folders `damaged-N` into which repairs may move damaged files, whether they exist or not.
-pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
+/// The paths of all directories `damaged-N` into which repairs may move damaged files, whether they exist or not.
+pub(crate) fn copy_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
 }
 
-/// The folder `damaged-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
+/// The directory `damaged-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
 /// Fails if all are taken.
-pub(crate) fn free_copy_folder(data: &Path) -> Result<PathBuf> {
-    copy_folders(data).find(|folder| !is_complete(folder)).with_context(|| {
+pub(crate) fn free_copy_directory(data: &Path) -> Result<PathBuf> {
+    copy_directories(data).find(|directory| !is_complete(directory)).with_context(|| {
         format!(
-            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the folders damaged-* from {} to \
+            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the directories damaged-* from {} to \
              allow another repair",
             data.display()
         )
     })
 }
 
-/// Whether a repair has finished filling the folder `copy`, one of the folders `damaged-N`. The last step of a repair
-/// moves `REASON_FILE` into that folder.
+/// Whether a repair has finished filling the directory `copy`, one of the directories `damaged-N`. The last step of a repair
+/// moves `REASON_FILE` into that directory.
 fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }
 
-/// Counts the finished repairs in the data directory `data`. Each repair leaves a folder `damaged-N` with a copy of the
+/// Counts the finished repairs in the data directory `data`. Each repair leaves a directory `damaged-N` with a copy of the
 /// damaged files, until an operator removes it.
 pub(crate) fn copies(data: &Path) -> usize {
-    copy_folders(data).filter(|folder| is_complete(folder)).count()
+    copy_directories(data).filter(|directory| is_complete(directory)).count()
 }

@@ -229,8 +229,8 @@ mod tests {
         events.written.get_mut().recv().unwrap_err();
     }
 
-    fn wait_for_lines(folder: &std::path::Path, holds: impl Fn(usize) -> bool) {
-        wait_until(|| holds(fs::read_to_string(folder.join(FILE)).unwrap_or_default().lines().count()));
+    fn wait_for_lines(directory: &std::path::Path, holds: impl Fn(usize) -> bool) {
+        wait_until(|| holds(fs::read_to_string(directory.join(FILE)).unwrap_or_default().lines().count()));
     }
 
     #[test]
@@ -255,61 +255,61 @@ mod tests {
 
     #[test]
     fn events_survive_the_process_and_a_torn_line() {
-        let folder = tempfile::tempdir().unwrap();
-        let events = Events::open(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let events = Events::open(directory.path());
         events.note(3, EventDetails::Elected);
-        wait_for_lines(folder.path(), |lines| lines == 1);
+        wait_for_lines(directory.path(), |lines| lines == 1);
         close(events);
-        let mut torn = fs::read(folder.path().join(FILE)).unwrap();
+        let mut torn = fs::read(directory.path().join(FILE)).unwrap();
         torn.extend_from_slice(b"{\"unix_ms\":17");
-        fs::write(folder.path().join(FILE), torn).unwrap();
-        let events = Events::open(folder.path());
+        fs::write(directory.path().join(FILE), torn).unwrap();
+        let events = Events::open(directory.path());
         assert_eq!(events.all().len(), 1);
         events.note(4, EventDetails::Stopping);
         assert_eq!(events.all()[1].details, EventDetails::Stopping);
-        wait_for_lines(folder.path(), |lines| lines == 2);
+        wait_for_lines(directory.path(), |lines| lines == 2);
     }
 
     #[test]
     fn events_of_earlier_versions_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let earlier = "{\"unix_ms\":17,\"term\":3,\"kind\":\"election\",\"what\":\"elected leader\"}\n";
-        fs::write(folder.path().join(FILE), earlier).unwrap();
-        let events = Events::open(folder.path());
+        fs::write(directory.path().join(FILE), earlier).unwrap();
+        let events = Events::open(directory.path());
         events.note(4, EventDetails::Elected);
         close(events);
-        let sentences: Vec<String> = Events::open(folder.path()).all().into_iter().map(|event| event.what).collect();
+        let sentences: Vec<String> = Events::open(directory.path()).all().into_iter().map(|event| event.what).collect();
         assert_eq!(sentences, ["elected leader", "elected leader"]);
     }
 
     #[test]
     fn events_that_could_not_be_written_follow_with_the_next_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(FILE);
         // In the file's place, so that it can be neither read nor written.
         fs::create_dir(&file).unwrap();
-        let events = Events::open(folder.path());
+        let events = Events::open(directory.path());
         events.note(1, EventDetails::Stopping);
         wait_until(|| file.with_extension("new").exists());
         fs::remove_dir(&file).unwrap();
         events.note(2, EventDetails::Elected);
         close(events);
-        assert_eq!(Events::open(folder.path()).all().len(), 2);
+        assert_eq!(Events::open(directory.path()).all().len(), 2);
     }
 
     #[test]
     fn only_the_newest_are_kept_in_memory_and_on_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let events = Events::open(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let events = Events::open(directory.path());
         for number in 0..FILE_LINES_MAX {
             events.note(1, EventDetails::Snapshot { index: number as u64 });
             // A full queue would drop events.
             if number % UNWRITTEN_MAX == 0 {
-                wait_for_lines(folder.path(), |lines| lines > number);
+                wait_for_lines(directory.path(), |lines| lines > number);
             }
         }
-        wait_for_lines(folder.path(), |lines| lines == EVENTS_MAX);
-        let again = Events::open(folder.path());
+        wait_for_lines(directory.path(), |lines| lines == EVENTS_MAX);
+        let again = Events::open(directory.path());
         assert_eq!(again.all(), events.all());
         let newest = (EVENTS_MAX..FILE_LINES_MAX).map(|index| EventDetails::Snapshot { index: index as u64 });
         assert!(again.all().into_iter().map(|event| event.details).eq(newest));
@@ -317,6 +317,6 @@ mod tests {
         events.note(2, EventDetails::Elected);
         let all = events.all();
         close(events);
-        assert_eq!(Events::open(folder.path()).all(), all);
+        assert_eq!(Events::open(directory.path()).all(), all);
     }
 }

@@ -157,19 +157,19 @@ mod tests {
 
     #[test]
     fn damaged_and_missing_files_are_damage() {
-        let folder = tempfile::tempdir().unwrap();
-        drop(DB::open_default(folder.path()).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        drop(DB::open_default(directory.path()).unwrap());
         for current in ["nonsense", "MANIFEST-000099\n"] {
-            std::fs::write(folder.path().join("CURRENT"), current).unwrap();
-            let fault = Fault::from(&DB::open_default(folder.path()).unwrap_err());
+            std::fs::write(directory.path().join("CURRENT"), current).unwrap();
+            let fault = Fault::from(&DB::open_default(directory.path()).unwrap_err());
             assert_eq!(fault.kind, FaultKind::Damaged, "{fault}");
         }
     }
 
     #[test]
-    fn the_name_of_a_folder_does_not_turn_an_error_into_damage() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("No such file or directory: Corruption: file is too short");
+    fn the_name_of_a_directory_does_not_turn_an_error_into_damage() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("No such file or directory: Corruption: file is too short");
         std::fs::write(&file, "").unwrap();
         let fault = Fault::from(&DB::open_default(file.join("inside")).unwrap_err());
         assert_eq!(fault.kind, FaultKind::Io, "{fault}");

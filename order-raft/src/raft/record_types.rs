@@ -19,10 +19,10 @@ const BLOCK_BYTES: u64 = 32 * 1024;
 /// The size of a record's header: four bytes of checksum, two of length, and one for the type.
 const HEADER_BYTES: usize = 7;
 
-/// Fails if a file of the database in `folder` has a record that would make RocksDB hang. Call this before opening the
+/// Fails if a file of the database in `directory` has a record that would make RocksDB hang. Call this before opening the
 /// database. All other damage, and unreadable files, are left for RocksDB to report. Blocks.
-pub(crate) fn check(folder: &Path) -> Result<(), Fault> {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+pub(crate) fn check(directory: &Path) -> Result<(), Fault> {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
@@ -69,30 +69,30 @@ mod tests {
 
     #[test]
     fn a_manifest_whose_second_record_looks_recycled_is_damaged() {
-        let folder = tempfile::tempdir().unwrap();
-        drop(StateDb::open(folder.path(), tokio::sync::watch::Sender::new(None)).unwrap());
-        check(folder.path()).unwrap();
-        let manifest = folder.path().join(fs::read_to_string(folder.path().join("CURRENT")).unwrap().trim());
+        let directory = tempfile::tempdir().unwrap();
+        drop(StateDb::open(directory.path(), tokio::sync::watch::Sender::new(None)).unwrap());
+        check(directory.path()).unwrap();
+        let manifest = directory.path().join(fs::read_to_string(directory.path().join("CURRENT")).unwrap().trim());
         let mut bytes = fs::read(&manifest).unwrap();
         let second = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
         bytes[second + HEADER_BYTES - 1] ^= 4;
         // RocksDB does not get that far if the first record is damaged too.
         fs::write(&manifest, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
-        check(folder.path()).unwrap();
+        check(directory.path()).unwrap();
         fs::write(manifest, bytes).unwrap();
         // Without the check, this does not return.
-        let Fault { kind, message } = StateDb::verify(folder.path()).unwrap_err();
+        let Fault { kind, message } = StateDb::verify(directory.path()).unwrap_err();
         assert!(kind == FaultKind::Damaged && message.ends_with("has a record of an invalid type"), "{message}");
     }
 
     #[test]
     fn a_record_that_looks_recycled_is_found_in_a_later_block() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("000004.log");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("000004.log");
         let mut bytes = vec![0; 2 * BLOCK_BYTES as usize + HEADER_BYTES];
         *bytes.last_mut().unwrap() = 5;
         fs::write(&file, bytes).unwrap();
         let expected = Fault::damaged(format!("{} has a record of an invalid type", file.display()));
-        assert_eq!(check(folder.path()), Err(expected));
+        assert_eq!(check(directory.path()), Err(expected));
     }
 }

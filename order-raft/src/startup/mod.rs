@@ -19,7 +19,7 @@
 //!
 //! A running follower finds a wrong checksum in its log. It writes the reason into the file `DAMAGED`, saves its state,
 //! and restarts the program. The new start finds that file in step 2. Once the leader has confirmed its quorum, the log
-//! moves to the folder `damaged-1`. The replica keeps its state, and asks the leader to add its new Raft id.
+//! moves to the directory `damaged-1`. The replica keeps its state, and asks the leader to add its new Raft id.
 //!
 //! # Invariants
 //!

@@ -2,7 +2,7 @@
 //!
 //! It does not run Raft meanwhile, and its listeners say why. It replaces the damaged [`Part`] and keeps the other. The
 //! old files stay in place until their replacement is certain, because `bazaar recover` may need them, and then move
-//! into a folder `damaged-N`.
+//! into a directory `damaged-N`.
 //!
 //! - **A damaged state** is replaced by that of any other replica, or else by one of the replica's own checkpoints. The
 //!   log and the vote are intact, so the replica keeps its Raft id, and the membership does not change.
@@ -54,7 +54,9 @@ use crate::{
     },
     metrics,
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, REASON_FILE, copies, free_copy_folder, record_fault},
+        data_dir::{
+            DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, REASON_FILE, copies, free_copy_directory, record_fault,
+        },
         events::Events,
         fault::{Fault, FaultKind},
         log_store::{LogBounds, LogStore},
@@ -142,14 +144,14 @@ impl Damaged<'_> {
     /// is set aside too, and `state` becomes `None`.
     pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<ReplicatedState>>) -> Result<()> {
         let Self { id, data, .. } = *self;
-        // An interrupted repair may already have moved the files that name the cluster, so look in its folder first.
+        // An interrupted repair may already have moved the files that name the cluster, so look in its directory first.
         let own_cluster =
-            free_copy_folder(data).ok().and_then(|folder| cluster_of(&folder)).or_else(|| cluster_of(data));
+            free_copy_directory(data).ok().and_then(|directory| cluster_of(&directory)).or_else(|| cluster_of(data));
         let source =
             state.clone().zip(own_cluster.clone()).map(|(state, cluster_id)| Source { state, cluster_id, replica: id });
         let caller = self.tls.caller();
         let attempt = async || {
-            let folder = free_copy_folder(data)?;
+            let directory = free_copy_directory(data)?;
             let RejoinReply { cluster_id } = ask_leader(&caller, self.config, RejoinRequest::Confirm(id)).await?;
             let mut parts = vec![Part::Log];
             if own_cluster.as_ref() != Some(&cluster_id) {
@@ -157,7 +159,7 @@ impl Damaged<'_> {
                 *state = None;
                 replacement::discard(data).await?;
             }
-            set_aside(data, &folder, &parts, fault, || Identity::create_rejoining(data, id, cluster_id))
+            set_aside(data, &directory, &parts, fault, || Identity::create_rejoining(data, id, cluster_id))
         };
         self.repeat(fault, source, attempt).await
     }
@@ -170,7 +172,7 @@ impl Damaged<'_> {
         let through = index_of(log.purged);
         let mut may_rebuild = true;
         let attempt = async || {
-            let folder = free_copy_folder(data)?;
+            let directory = free_copy_directory(data)?;
             let request = StateRequest { cluster_id: cluster_id.to_owned(), through, bytes_max: free_bytes(data) };
             let obtained = replacement::obtain(data, id, self.config, &caller, &request).await;
             if let Err(obstacle) = obtained {
@@ -181,7 +183,7 @@ impl Damaged<'_> {
                 may_rebuild = offload(move || replacement::rebuild(&owned, log)).await?;
                 ensure!(may_rebuild, obstacle);
             }
-            set_aside(data, &folder, &[Part::State], fault, || replacement::install(data))
+            set_aside(data, &directory, &[Part::State], fault, || replacement::install(data))
         };
         self.repeat(fault, None, attempt).await
     }
@@ -254,39 +256,39 @@ impl Damaged<'_> {
 /// readable source is enough. `None` if there is none, or if the two contradict each other.
 fn cluster_of(data: &Path) -> Option<String> {
     let by_identity = Identity::peek(data).and_then(|identity| identity.cluster_id);
-    let by_log = LogStore::owner_in(&data.join(LOG_FOLDER)).map(|owner| owner.cluster_id);
+    let by_log = LogStore::owner_in(&data.join(LOG_DIRECTORY)).map(|owner| owner.cluster_id);
     match (by_identity, by_log) {
         (Some(one), Some(other)) if one != other => None,
         (one, other) => one.or(other),
     }
 }
 
-/// Moves the files of `parts` from the data directory into `folder`, and calls `replace` to create their successors.
-/// The folder is inside the data directory, because that is often a mount point and cannot be renamed.
+/// Moves the files of `parts` from the data directory into `directory`, and calls `replace` to create their successors.
+/// The directory is inside the data directory, because that is often a mount point and cannot be renamed.
 ///
 /// The first part is the damaged one. The file with the reason is written first and moved last. So after a crash in
-/// between, that part still counts as damaged, and the repair continues with the same folder.
+/// between, that part still counts as damaged, and the repair continues with the same directory.
 fn set_aside(
     data: &Path,
-    folder: &Path,
+    directory: &Path,
     parts: &[Part],
     fault: &Fault,
     replace: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     assert_eq!(fault.kind, FaultKind::Damaged, "only an operator replaces a replica with different orders");
     let part = parts[0];
-    let sync = || [folder, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
+    let sync = || [directory, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
     let steps = || -> Result<()> {
         record_fault(data, part, fault)?;
-        // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
-        drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
+        // The directory becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
+        drop(DataDir::open(directory, DATA_KIND, DATA_FORMAT)?);
         for name in parts.iter().flat_map(|part| part.files()) {
             let from = data.join(name);
-            let to = folder.join(name);
+            let to = directory.join(name);
             let Ok(found) = from.symlink_metadata() else { continue };
             match (to.exists(), found.is_dir()) {
                 (false, _) => fs::rename(from, to)?,
-                // The old file is in `folder` already. So an interrupted repair has created `from` as its successor,
+                // The old file is in `directory` already. So an interrupted repair has created `from` as its successor,
                 // which Raft has never used. Delete it.
                 (true, true) => fs::remove_dir_all(from)?,
                 (true, false) => fs::remove_file(from)?,
@@ -295,11 +297,11 @@ fn set_aside(
         // The moves must be durable first. Otherwise a power failure could leave a new identity beside the old log.
         sync()?;
         replace()?;
-        fs::rename(data.join(part.reason_file()), folder.join(REASON_FILE))?;
+        fs::rename(data.join(part.reason_file()), directory.join(REASON_FILE))?;
         Ok(sync()?)
     };
-    steps().with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
-    let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: fault.to_string() };
+    steps().with_context(|| format!("cannot move the damaged files to {}", directory.display()))?;
+    let event = EventDetails::SetAside { directory: directory.display().to_string(), reason: fault.to_string() };
     // Raft is not running, so the event gets term 0.
     Events::open(data).note(0, event);
     Ok(())
@@ -311,25 +313,25 @@ mod tests {
     use crate::raft::data_dir::recorded_fault;
 
     #[test]
-    fn an_interrupted_repair_continues_in_the_same_folder_and_keeps_the_other_part() {
+    fn an_interrupted_repair_continues_in_the_same_directory_and_keeps_the_other_part() {
         for (part, other) in [(Part::Log, Part::State), (Part::State, Part::Log)] {
             let names = part.files();
             // The last round is interrupted after the replacement was written.
             for steps in 0..=names.len() + 1 {
                 let root = tempfile::tempdir().unwrap();
                 let data = root.path();
-                let folder = root.path().join("damaged-1");
-                drop(DataDir::open(&folder, DATA_KIND, DATA_FORMAT).unwrap());
+                let directory = root.path().join("damaged-1");
+                drop(DataDir::open(&directory, DATA_KIND, DATA_FORMAT).unwrap());
                 for (step, name) in names.iter().chain(other.files()).enumerate() {
-                    fs::write(if step < steps.min(names.len()) { &folder } else { data }.join(name), name).unwrap();
+                    fs::write(if step < steps.min(names.len()) { &directory } else { data }.join(name), name).unwrap();
                 }
                 let replace = || Ok(fs::write(data.join(names[0]), "new")?);
                 if steps > names.len() {
                     replace().unwrap();
                 }
                 assert_eq!(copies(data), 0);
-                set_aside(data, &folder, &[part], &Fault::damaged("why"), replace).unwrap();
-                for (place, names) in [(folder.as_path(), names), (data, other.files())] {
+                set_aside(data, &directory, &[part], &Fault::damaged("why"), replace).unwrap();
+                for (place, names) in [(directory.as_path(), names), (data, other.files())] {
                     assert!(names.iter().all(|name| fs::read_to_string(place.join(name)).unwrap() == *name));
                 }
                 assert_eq!((copies(data), recorded_fault(data, part).unwrap()), (1, None));
@@ -344,15 +346,15 @@ mod tests {
         for part in [Part::Log, Part::State] {
             let root = tempfile::tempdir().unwrap();
             let data = root.path();
-            let folder = data.join("damaged-1");
+            let directory = data.join("damaged-1");
             let fault = Fault::damaged("why");
             part.files().iter().for_each(|name| fs::write(data.join(name), name).unwrap());
             let replace = || {
                 assert_eq!(recorded_fault(data, part).unwrap(), Some(fault.clone()));
-                assert!(part.files().iter().all(|name| folder.join(name).exists() && !data.join(name).exists()));
+                assert!(part.files().iter().all(|name| directory.join(name).exists() && !data.join(name).exists()));
                 Err(anyhow!("interrupted"))
             };
-            let error = set_aside(data, &folder, &[part], &fault, replace).unwrap_err();
+            let error = set_aside(data, &directory, &[part], &fault, replace).unwrap_err();
             assert_eq!(error.root_cause().to_string(), "interrupted");
             assert_eq!((copies(data), recorded_fault(data, part).unwrap()), (0, Some(fault)));
         }

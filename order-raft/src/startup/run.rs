@@ -23,7 +23,7 @@ use crate::{
     metrics::METRICS,
     node::start::{Started, Stores, start},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, has_lost_marker, recorded_fault},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, has_lost_marker, recorded_fault},
         fault::Fault,
         log_store::{LogOwner, LogStore},
         types::RaftId,
@@ -202,7 +202,7 @@ async fn open_log(
         identity = joined;
     }
     let stopper = Arc::clone(stopper);
-    let log = LogStore::open(&data.join(LOG_FOLDER), move |fault| stopper.stop(Part::Log, &fault))?;
+    let log = LogStore::open(&data.join(LOG_DIRECTORY), move |fault| stopper.stop(Part::Log, &fault))?;
     claim_log(&log, &mut identity, data).await?;
     Ok(Some((identity, log)))
 }
@@ -305,10 +305,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_identity_names_a_log_only_after_that_log_has_its_owner() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
         let mut identity = Identity::establish(data, 1, Some("c")).unwrap();
-        let open = || LogStore::open(&data.join(LOG_FOLDER), |_| {}).unwrap();
+        let open = || LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap();
         let failed = open();
         failed.fail(Fault::damaged("no write succeeds"));
         assert_eq!(claim_log(&failed, &mut identity, data).await.unwrap_err().to_string(), "no write succeeds");
@@ -318,7 +318,7 @@ mod tests {
         claim_log(&open(), &mut identity, data).await.unwrap();
         assert!(Identity::peek(data).unwrap().has_log);
         let other = tempfile::tempdir().unwrap();
-        let empty = LogStore::open(&other.path().join(LOG_FOLDER), |_| {}).unwrap();
+        let empty = LogStore::open(&other.path().join(LOG_DIRECTORY), |_| {}).unwrap();
         let lost = Fault::within(&claim_log(&empty, &mut identity, data).await.unwrap_err()).unwrap();
         assert!(lost.is_untrusted() && lost.message.ends_with("its votes are lost, and it must not vote"), "{lost}");
     }

@@ -240,8 +240,8 @@ impl ReplicatedState {
 
     /// How long ago the newest checkpoint was created; `None` if there is none, or its time cannot be read.
     pub fn snapshot_age(&self) -> Option<Duration> {
-        let (_, folder) = self.generations.newest_checkpoint()?;
-        fs::metadata(folder.join("CURRENT")).ok()?.modified().ok()?.elapsed().ok()
+        let (_, directory) = self.generations.newest_checkpoint()?;
+        fs::metadata(directory.join("CURRENT")).ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Why the last attempt to create a snapshot failed, while the replica is still retrying.
@@ -450,12 +450,12 @@ impl ReplicatedState {
         })
     }
 
-    /// Replaces the state by the snapshot in `folder`, which the leader has sent and which must end with the entry
+    /// Replaces the state by the snapshot in `directory`, which the leader has sent and which must end with the entry
     /// `expected`. Fails, and stops the replica, if the snapshot lacks orders that this replica has. Blocks.
-    pub fn install(&self, folder: &Path, expected: Option<LogId>) -> Result<()> {
-        let found = StateDb::position_in(folder)?.last_applied;
+    pub fn install(&self, directory: &Path, expected: Option<LogId>) -> Result<()> {
+        let found = StateDb::position_in(directory)?.last_applied;
         anyhow::ensure!(found == expected, "the snapshot ends at {found:?}, expected {expected:?}");
-        let path = self.generations.adopt(folder)?;
+        let path = self.generations.adopt(directory)?;
         let db = StateDb::open(&path, self.faults.clone())?;
         let mut inner = Inner::load(&db)?;
         // Check that the snapshot has all of this replica's orders, because the old state is deleted below. If the

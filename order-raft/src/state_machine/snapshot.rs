@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, LastApplied, StateDb};
 use crate::{
-    raft::{data_dir::REPLACEMENT_FOLDER, fault::Fault, types::LogId},
+    raft::{data_dir::REPLACEMENT_DIRECTORY, fault::Fault, types::LogId},
     snapshot_dir::SnapshotDir,
 };
 
@@ -57,7 +57,7 @@ pub struct TemporaryCheckpoint {
 impl Drop for TemporaryCheckpoint {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.dir.path) {
-            tracing::warn!(folder = %self.dir.path.display(), %error, "cannot delete a temporary checkpoint");
+            tracing::warn!(directory = %self.dir.path.display(), %error, "cannot delete a temporary checkpoint");
         }
     }
 }
@@ -86,7 +86,7 @@ impl Generations {
             temporary_permit: Arc::new(Semaphore::new(1)),
         };
         this.remove_temporary()?;
-        let found = folders(&this.state)?;
+        let found = directories(&this.state)?;
         // The directory is new, or the whole state is lost. The caller checks whether the log can rebuild it.
         if found.is_empty() {
             this.switch_to(&this.state.join(generation_name(1)))?;
@@ -102,9 +102,9 @@ impl Generations {
         }
         // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
         // and the leader sends it again. After the switch, the replaced one is.
-        for folder in found {
-            if folder != current {
-                remove(&folder)?;
+        for directory in found {
+            if directory != current {
+                remove(&directory)?;
             }
         }
         Ok(this)
@@ -114,15 +114,15 @@ impl Generations {
     /// damage to the database must be reported first.
     pub fn find_newest_checkpoint(&self) -> Result<()> {
         let mut found: Vec<(LastApplied, PathBuf)> = Vec::new();
-        for folder in folders(&self.snapshots)? {
+        for directory in directories(&self.snapshots)? {
             // A crash interrupted its creation or its deletion. Raft does not rely on it in either case.
-            if is_incomplete(&folder) {
-                tracing::warn!(folder = %folder.display(), "deleting an incomplete checkpoint");
-                remove(&folder)?;
+            if is_incomplete(&directory) {
+                tracing::warn!(directory = %directory.display(), "deleting an incomplete checkpoint");
+                remove(&directory)?;
                 continue;
             }
-            match checked_position(&folder) {
-                Ok(position) => found.push((position, folder)),
+            match checked_position(&directory) {
+                Ok(position) => found.push((position, directory)),
                 // A damaged checkpoint needs no repair. New ones are made from the state, and this one is then deleted
                 // as old.
                 Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
@@ -148,7 +148,8 @@ impl Generations {
 
     /// Moves a received snapshot to the directory of the next generation, without using it yet.
     pub fn adopt(&self, received: &Path) -> Result<PathBuf> {
-        let newest = folders(&self.state)?.iter().filter_map(|folder| generation_number(folder)).max().unwrap_or(0);
+        let newest =
+            directories(&self.state)?.iter().filter_map(|directory| generation_number(directory)).max().unwrap_or(0);
         let path = self.state.join(generation_name(newest + 1));
         fs::rename(received, &path)
             .with_context(|| format!("cannot rename {} to {}", received.display(), path.display()))?;
@@ -182,24 +183,24 @@ impl Generations {
         self.create(db, Newest::Damaged).map(drop)
     }
 
-    /// Like [`Self::try_create`], but begins again if somebody deletes the folder `snapshots` meanwhile. That does not
+    /// Like [`Self::try_create`], but begins again if somebody deletes the directory `snapshots` meanwhile. That does not
     /// harm the state, so it must neither stop the replica nor pass for damage.
     fn create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
-        // RocksDB creates a missing folder again when it opens a checkpoint, so only the inode shows a deletion. The
-        // open folder keeps its number from being reused.
-        let folder = fs::File::open(&self.snapshots);
-        let is_same_folder = || match (&folder, self.snapshots.metadata()) {
-            (Ok(folder), Ok(now)) => folder.metadata().is_ok_and(|before| before.ino() == now.ino()),
+        // RocksDB creates a missing directory again when it opens a checkpoint, so only the inode shows a deletion. The
+        // open directory keeps its number from being reused.
+        let directory = fs::File::open(&self.snapshots);
+        let is_same_directory = || match (&directory, self.snapshots.metadata()) {
+            (Ok(directory), Ok(now)) => directory.metadata().is_ok_and(|before| before.ino() == now.ino()),
             _ => false,
         };
         match self.try_create(db, newest) {
-            Err(_) if !is_same_folder() => self.try_create(db, newest),
+            Err(_) if !is_same_directory() => self.try_create(db, newest),
             result => result,
         }
     }
 
-    /// Creates a checkpoint in a draft folder, gives it its final name, and deletes old ones. Returns its position and
+    /// Creates a checkpoint in a draft directory, gives it its final name, and deletes old ones. Returns its position and
     /// its path. If the newest one is damaged, the new checkpoint is verified first, and replaces the newest one even if
     /// both end at the same entry.
     fn try_create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
@@ -208,7 +209,7 @@ impl Generations {
         if draft.exists() {
             remove(&draft)?;
         }
-        // Somebody may have deleted the folder `snapshots`.
+        // Somebody may have deleted the directory `snapshots`.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
         if newest == Newest::Damaged {
@@ -265,11 +266,11 @@ impl Generations {
     /// Deletes all but the last [`CHECKPOINTS_KEPT`] checkpoints. The one in use is never deleted.
     fn remove_old_checkpoints(&self) -> Result<()> {
         let mut all: Vec<PathBuf> =
-            folders(&self.snapshots)?.into_iter().filter(|folder| !is_incomplete(folder)).collect();
+            directories(&self.snapshots)?.into_iter().filter(|directory| !is_incomplete(directory)).collect();
         all.sort();
         // Damaged checkpoints can have later names than the one in use, so the filter protects that one explicitly.
-        for folder in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|folder| !self.is_newest(folder)) {
-            remove(&self.set_aside(folder)?)?;
+        for directory in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|directory| !self.is_newest(directory)) {
+            remove(&self.set_aside(directory)?)?;
         }
         Ok(())
     }
@@ -302,18 +303,18 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
 }
 
 /// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a
-/// replacement that a repair has fetched. Skips folders that cannot be listed, and does not read `CURRENT`, which may
+/// replacement that a repair has fetched. Skips directories that cannot be listed, and does not read `CURRENT`, which may
 /// be damaged.
 pub fn stored_states(root: &Path) -> Vec<PathBuf> {
-    let generations = folders(&root.join("state")).unwrap_or_default();
-    let replacement = Some(root.join(REPLACEMENT_FOLDER)).filter(|folder| folder.exists());
+    let generations = directories(&root.join("state")).unwrap_or_default();
+    let replacement = Some(root.join(REPLACEMENT_DIRECTORY)).filter(|directory| directory.exists());
     generations.into_iter().chain(stored_checkpoints(root)).chain(replacement).collect()
 }
 
 /// The complete checkpoints in the data directory `root`, oldest first.
 pub fn stored_checkpoints(root: &Path) -> Vec<PathBuf> {
-    let mut checkpoints = folders(&root.join("snapshots")).unwrap_or_default();
-    checkpoints.retain(|folder| !is_incomplete(folder));
+    let mut checkpoints = directories(&root.join("snapshots")).unwrap_or_default();
+    checkpoints.retain(|directory| !is_incomplete(directory));
     checkpoints.sort();
     checkpoints
 }
@@ -327,7 +328,7 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
     Ok(StateDb::position_in(&current_generation(&state)?)?.last_applied)
 }
 
-/// Reads the file `CURRENT` in a replica's folder `state`, and returns the directory of the generation that it names.
+/// Reads the file `CURRENT` in a replica's directory `state`, and returns the directory of the generation that it names.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
     let name = fs::read(&file).map_err(|error| Fault::damaged(format!("cannot read {}: {error}", file.display())))?;
@@ -358,10 +359,10 @@ fn checkpoint_name(last_applied: Option<LogId>) -> String {
     format!("checkpoint-{index:020}-term-{term:020}")
 }
 
-/// Whether a folder in `snapshots/` is a checkpoint that is being created or deleted. Complete ones are named
+/// Whether a directory in `snapshots/` is a checkpoint that is being created or deleted. Complete ones are named
 /// `checkpoint-*`; the others are `draft`, RocksDB's `draft.tmp`, and [`SET_ASIDE`].
-fn is_incomplete(folder: &Path) -> bool {
-    !folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"checkpoint-"))
+fn is_incomplete(directory: &Path) -> bool {
+    !directory.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"checkpoint-"))
 }
 
 /// The directory name of a generation of the database. Each installed snapshot starts the next generation.
@@ -369,18 +370,18 @@ fn generation_name(number: u64) -> String {
     format!("generation-{number}")
 }
 
-/// The number N of a database directory named `generation-N`; `None` if `folder` has another name.
-fn generation_number(folder: &Path) -> Option<u64> {
-    folder.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok()
+/// The number N of a database directory named `generation-N`; `None` if `directory` has another name.
+fn generation_number(directory: &Path) -> Option<u64> {
+    directory.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok()
 }
 
 /// Deletes a directory with all its content.
-fn remove(folder: &Path) -> Result<()> {
-    fs::remove_dir_all(folder).with_context(|| format!("cannot delete {}", folder.display()))
+fn remove(directory: &Path) -> Result<()> {
+    fs::remove_dir_all(directory).with_context(|| format!("cannot delete {}", directory.display()))
 }
 
 /// The paths of the directories directly inside `parent`, in no particular order. A missing `parent` has none.
-fn folders(parent: &Path) -> Result<Vec<PathBuf>> {
+fn directories(parent: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(parent) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.with_context(|| format!("cannot read {}", parent.display()))?,
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_made_although_its_folder_is_deleted_halfway() {
+    fn a_checkpoint_is_made_although_its_directory_is_deleted_halfway() {
         let root = tempfile::tempdir().unwrap();
         let generations = Generations::open(root.path()).unwrap();
         let db = StateDb::open(&generations.current().unwrap(), Faults::new(None)).unwrap();

@@ -149,7 +149,7 @@ impl StateDb {
             }
             Ok(())
         };
-        // An old checkpoint can be deleted at any time. Its folder is then gone, or empty because opening has created it
+        // An old checkpoint can be deleted at any time. Its directory is then gone, or empty because opening has created it
         // again.
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
         match read_all() {
@@ -435,8 +435,10 @@ impl StateDb {
             {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
-                    let folder = self.path.display();
-                    tracing::warn!("the file system of {folder} has no hard links; snapshots will be copies: {error}");
+                    let directory = self.path.display();
+                    tracing::warn!(
+                        "the file system of {directory} has no hard links; snapshots will be copies: {error}"
+                    );
                 });
                 // If the copy filled the disk, the replica could not write its log and would stop.
                 require_room(&self.path, self.file_bytes()?)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// Measures new clusters on this machine. Data is written to the temporary folder (TMPDIR), which must be on a disk.
+/// Measures new clusters on this machine. Data is written to the temporary directory (TMPDIR), which must be on a disk.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "scripts/measure/bench")]
 pub struct Args {

@@ -43,12 +43,12 @@ impl Bazaar {
             cluster = cluster.with_product_timeouts()?;
         }
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
-        std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
+        std::fs::write(cluster.directory().join("tokens.toml"), entry)?;
         cluster.write_stocks((0..STOCKS).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
         let sale = [("Ticket", LISTED_QUANTITY), ("SoldOut", 0)].map(|(name, quantity)| {
             format!("[[stock]]\nname = '{name}'\nprice = 49\nquantity = {quantity}\nmax_per_account = 4\n")
         });
-        let file = cluster.folder().join("stocks.toml");
+        let file = cluster.directory().join("stocks.toml");
         std::fs::write(&file, std::fs::read_to_string(&file)? + &sale.concat())?;
         cluster.enable_tls()?;
         let wrapper = child::wrapper(None);

@@ -28,11 +28,11 @@ fn processes() -> Vec<(u32, Vec<String>)> {
     pids.filter_map(read).collect()
 }
 
-fn is_used(folder: &str) -> bool {
-    processes().iter().any(|(_, words)| words.iter().any(|word| word.starts_with(folder)))
+fn is_used(directory: &str) -> bool {
+    processes().iter().any(|(_, words)| words.iter().any(|word| word.starts_with(directory)))
 }
 
-/// Starts a run and waits for its first replica; returns the run and the folder of its cluster.
+/// Starts a run and waits for its first replica; returns the run and the directory of its cluster.
 fn run_with_a_replica() -> (Child, String) {
     // The benchmark starts the programs, so they must be built from the current code.
     bazaar_harness::process::binary("bazaar");
@@ -57,8 +57,8 @@ fn run_with_a_replica() -> (Child, String) {
 
 /// Returns the tables and the JSON document.
 fn quick_run() -> (String, Value) {
-    let folder = TempDir::new().unwrap();
-    let out = folder.path().join("figures/x.json");
+    let directory = TempDir::new().unwrap();
+    let out = directory.path().join("figures/x.json");
     let arguments = ["--quick", "--alone", "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
     let printed = String::from_utf8_lossy(&ended.stdout);
@@ -83,24 +83,24 @@ fn a_quick_run_measures_every_row_and_writes_the_results() {
 
 #[test]
 fn a_terminated_run_stops_its_processes_and_removes_their_data() {
-    let (mut run, folder) = run_with_a_replica();
+    let (mut run, directory) = run_with_a_replica();
     send_signal(run.id(), "TERM").unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(1));
-    assert!(!is_used(&folder));
-    assert!(!Path::new(&folder).exists());
+    assert!(!is_used(&directory));
+    assert!(!Path::new(&directory).exists());
 }
 
 #[test]
 fn the_processes_of_a_killed_run_end() {
-    let (mut run, folder) = run_with_a_replica();
+    let (mut run, directory) = run_with_a_replica();
     run.kill().unwrap();
     run.wait().unwrap();
     let deadline = Instant::now() + WAIT_MAX;
-    while is_used(&folder) {
+    while is_used(&directory) {
         assert!(Instant::now() < deadline, "a process of the run is still running");
         thread::sleep(POLL_INTERVAL);
     }
-    fs::remove_dir_all(folder).unwrap();
+    fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]

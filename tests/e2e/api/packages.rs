@@ -15,22 +15,22 @@ use crate::browser::Browser;
 /// Each process is dead while the client makes this many trades.
 const TRADES: usize = 60;
 
-/// Installs the package into the folder `venv`.
+/// Installs the package into the directory `venv`.
 pub(super) const INSTALL_PYTHON: &str =
     r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-/// Installs the package, and compiles the programs in the current folder. It uses a copy, because npm builds in the folder
+/// Installs the package, and compiles the programs in the current directory. It uses a copy, because npm builds in the directory
 /// of the package.
 pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
     tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
     echo '{"type": "module"}' >package.json; npm install --no-audit ./package
     package/node_modules/.bin/tsc --strict --module nodenext --target es2022 --typeRoots package/node_modules/@types ./*.ts"#;
 
-/// Runs commands in the folder of the cluster, with the project in `$project`.
+/// Runs commands in the directory of the cluster, with the project in `$project`.
 pub(super) fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
     let bash = program("bash").context("bash not found")?;
-    let (folder, project) = (cluster.folder().display(), project().display());
-    let script = format!("cd '{folder}'; project='{project}'; export PYTHONDONTWRITEBYTECODE=1\n{commands}");
-    let log = cluster.folder().join(name).with_extension("log");
+    let (directory, project) = (cluster.directory().display(), project().display());
+    let script = format!("cd '{directory}'; project='{project}'; export PYTHONDONTWRITEBYTECODE=1\n{commands}");
+    let log = cluster.directory().join(name).with_extension("log");
     Process::start(bash.to_str().context("the path is not UTF-8")?, ["-euc", &script], &log)
 }
 
@@ -39,7 +39,7 @@ fn numbers(output: &str, word: &str) -> Vec<u64> {
     output.lines().filter_map(|line| line.strip_prefix(word)?.trim().parse().ok()).collect()
 }
 
-/// `install` prepares the folder, `run` starts a program there without its extension, and `buy` is the file for the
+/// `install` prepares the directory, `run` starts a program there without its extension, and `buy` is the file for the
 /// first code in the README of the package.
 async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
     let mut cluster = Cluster::prepare("")?.with_frontends(2);
@@ -52,7 +52,7 @@ async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str
     let code = readme.split(&format!("```{language}\n")).nth(1).and_then(|rest| rest.split("```").next());
     let code = code.context("the README has no code")?;
     let code = code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1");
-    fs::write(cluster.folder().join(buy), code)?;
+    fs::write(cluster.directory().join(buy), code)?;
     wait_installed(shell(&cluster, "install", install)?).await?;
     for _ in 0..2 {
         let printed = wait_success(shell(&cluster, "buy", &run("buy"))?).await?;
@@ -76,7 +76,7 @@ async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str
             cluster.restart(name).await?;
         }
     }
-    fs::write(cluster.folder().join("stop"), "")?;
+    fs::write(cluster.directory().join("stop"), "")?;
     ensure!(client.wait(bazaar_harness::wait::WAIT_MAX).await?.success(), "{}", client.output());
     let orders = cluster.all_orders().await?;
     let expected: Vec<u64> =
@@ -121,7 +121,7 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     wait_installed(shell(&cluster, "types", &check)?).await
 }
 
-/// A cluster with tickets, and in its folder all that the example needs.
+/// A cluster with tickets, and in its directory all that the example needs.
 async fn prepare_shop(tickets: &str) -> Result<Cluster> {
     let cluster = Cluster::start().await?;
     cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;
@@ -159,7 +159,7 @@ async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed(
 #[cfg_attr(not(all(feature = "browser", feature = "python")), ignore = "needs a browser and Python")]
 async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_another_site() -> Result<()> {
     let cluster = prepare_shop("3").await?;
-    let page = Browser::open(cluster.folder()).await?;
+    let page = Browser::open(cluster.directory()).await?;
     let start = r#"exec venv/bin/python "$project/examples/tickets/shop.py" --port 0 --hold-seconds 600 --url"#;
     let shop = shell(&cluster, "shop", &format!("{start} {}", cluster.url()))?;
     let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
@@ -176,8 +176,8 @@ async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_anoth
     page.click("a").await?;
     page.wait_for_text("#purchases", "$51.50 paid").await?;
     press("reserve", "reserved for").await?;
-    if let Some(folder) = std::env::var_os("BAZAAR_SCREENSHOTS") {
-        page.screenshot(780, &std::path::Path::new(&folder).join("tickets.png")).await?;
+    if let Some(directory) = std::env::var_os("BAZAAR_SCREENSHOTS") {
+        page.screenshot(780, &std::path::Path::new(&directory).join("tickets.png")).await?;
     }
     press("refund", "your money back").await?;
     ensure!(cluster.stock("Ticket").await?["on_hand"] == 3);

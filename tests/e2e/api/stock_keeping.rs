@@ -40,7 +40,7 @@ async fn a_count_includes_held_units_and_the_first_to_confirm_gets_what_exists()
     for _ in 0..2 {
         hold(cluster, 4, 600).await?;
     }
-    let file = cluster.folder().join("count.csv");
+    let file = cluster.directory().join("count.csv");
     fs::write(&file, "name,quantity\nlamp,9\n")?;
     bazaar(cluster, &format!("stocks import {} --update --reference count-1", file.display())).await?;
     assert_eq!(lamps(cluster).await?, json!([1, 9, 8]));
@@ -140,8 +140,8 @@ async fn a_changed_hold_keeps_its_units_and_their_price() -> Result<()> {
 
 #[tokio::test]
 async fn only_managers_set_prices_and_a_bound_token_sees_only_its_own_events() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = &Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = &Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let line = json!({"name": "S1", "type": "buy", "quantity": 1, "price": 0.01});
     let keyed_line = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1, "price": 0.01});
     let held = json!({"lines": [buy("S1", 1)], "hold_seconds": 600});

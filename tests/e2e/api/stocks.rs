@@ -11,7 +11,7 @@ use serde_json::json;
 async fn cluster_with(names: impl Iterator<Item = String>) -> Result<Cluster> {
     let mut cluster = Cluster::prepare("")?;
     let rows: String = names.map(|name| name + ",1,1000000\n").collect();
-    fs::write(cluster.folder().join("stocks.toml"), format!("name,price,quantity\n{rows}"))?;
+    fs::write(cluster.directory().join("stocks.toml"), format!("name,price,quantity\n{rows}"))?;
     cluster.launch_all().await?;
     Ok(cluster)
 }

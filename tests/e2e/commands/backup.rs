@@ -52,7 +52,7 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     let mut open = Followed::of(client.get(format!("{orders}/stream?after=0"))).await?;
     let shown = cluster.start_bazaar("shown", &["orders", "--follow", "--after", "0", "--output", "json"])?;
     trade(&cluster, "buy", &["kept-1", "kept-2"]).await?;
-    let file = cluster.folder().join("orders.backup");
+    let file = cluster.directory().join("orders.backup");
     cluster.run_json("backup", &["backup", text(&file)?]).await?;
     trade(&cluster, "buy", &["lost-1", "lost-2", "lost-3"]).await?;
     open.until("lost-3").await?;
@@ -120,7 +120,7 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
 async fn a_restored_cluster_sends_its_snapshot_to_a_new_member() -> Result<()> {
     let old = Cluster::start().await?;
     ensure!(old.trade("before-the-backup", "S1", "buy", 3).await?.0 == 200);
-    let file = old.folder().join("orders.backup");
+    let file = old.directory().join("orders.backup");
     old.run_json("backup", &["backup", text(&file)?, "--replica", "2"]).await?;
     let (mut new, _) = Cluster::start_restored(&file).await?;
     let lost = if new.leader().await? == 1 { 2 } else { 1 };
@@ -135,14 +135,14 @@ async fn a_restored_cluster_sends_its_snapshot_to_a_new_member() -> Result<()> {
 async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     ensure!(cluster.trade("before-the-backup", "S1", "buy", 3).await?.0 == 200);
-    let file = cluster.folder().join("orders.backup");
+    let file = cluster.directory().join("orders.backup");
     let backup = text(&file)?;
     cluster.run_bazaar("backup", &["backup", backup]).await?;
     let whole = fs::read(&file)?;
 
     let error = refusal(&cluster, 1, &["backup", backup])?;
     ensure!(error.contains("already exists") && fs::read(&file)? == whole, "{error}");
-    let elsewhere = cluster.folder().join("elsewhere");
+    let elsewhere = cluster.directory().join("elsewhere");
     let error = refusal(&cluster, 2, &["backup", text(&elsewhere)?, "--replica", "9"])?;
     ensure!(error.contains("unknown replica 9"), "{error}");
 
@@ -151,7 +151,7 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
     check_reason(&error, "cannot get a backup from replica 1: refused")?;
     ensure!(!elsewhere.exists() && !elsewhere.with_extension("partial").exists(), "a failed backup left a file");
 
-    let data = cluster.folder().join("restored");
+    let data = cluster.directory().join("restored");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 0x10;
     for (bytes, word) in [(&flipped[..], "damaged"), (&whole[..whole.len() / 2], "truncated")] {
@@ -162,10 +162,10 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
             let error = refusal(&cluster, 1, arguments)?;
             ensure!(error.contains(word) && error.contains("elsewhere"), "{error}");
         }
-        ensure!(!data.exists() && !data.with_extension("partial").exists(), "a failed restore left a folder");
+        ensure!(!data.exists() && !data.with_extension("partial").exists(), "a failed restore left a directory");
     }
 
-    let error = refusal(&cluster, 1, &["restore", backup, "--data", text(cluster.folder())?])?;
+    let error = refusal(&cluster, 1, &["restore", backup, "--data", text(cluster.directory())?])?;
     ensure!(error.contains("is not empty"), "{error}");
     Ok(())
 }
@@ -200,7 +200,7 @@ async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() 
     cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await?.error_for_status()?;
     // The follower gives this reason only after it has learned the commit index, and has waited for it in vain.
     refuses_backup(&cluster, stale, ErrorKind::Overloaded, "this replica is behind").await?;
-    let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    let taken = cluster.run_json("backup", &["backup", text(&cluster.directory().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 500 && taken["replica"] != stale, "{taken}");
     Ok(())
 }
@@ -215,7 +215,7 @@ async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Resu
     cluster.network()?.isolate(Name::Replica(deposed))?;
     trade(&cluster, "buy", &["under-the-new-leader"]).await?;
     refuses_backup(&cluster, deposed, ErrorKind::NoQuorum, "has not heard from a quorum").await?;
-    let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    let taken = cluster.run_json("backup", &["backup", text(&cluster.directory().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 1, "{taken}");
 
     // The deposed leader may still call itself the leader, so only the others are asked.
@@ -233,7 +233,7 @@ async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Res
     let shell = |line: &str| {
         let mut shell = Command::new("bash");
         shell.args(["-o", "pipefail", "-c", line]).arg(binary("bazaar"));
-        shell.env("BAZAAR_CONFIG", cluster.config()).current_dir(cluster.folder());
+        shell.env("BAZAAR_CONFIG", cluster.config()).current_dir(cluster.directory());
         run(shell)
     };
     let piped = shell(r#""$0" backup - | "$0" restore - --data restored"#)?;
@@ -247,11 +247,11 @@ async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Res
 
 #[tokio::test]
 async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Result<()> {
-    let folder = TempDir::new()?;
-    let mut cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let mut cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let unit = fs::read_to_string(project().join("deploy/systemd/bazaar-backup.service"))?
-        .replace("/etc/bazaar", text(cluster.folder())?)
-        .replace("/var/lib/bazaar", text(folder.path())?);
+        .replace("/etc/bazaar", text(cluster.directory())?)
+        .replace("/var/lib/bazaar", text(directory.path())?);
     let values = |name: &'static str| unit.lines().filter_map(move |line| line.strip_prefix(name));
     // A follower, so that its request to the leader is covered.
     let follower = cluster.follower().await?;
@@ -262,7 +262,7 @@ async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Re
         service.env("BAZAAR_BACKUP_REPLICA", follower.to_string());
         run(service)
     };
-    let kept = || fs::read_dir(folder.path().join("backups")).map(Iterator::count);
+    let kept = || fs::read_dir(directory.path().join("backups")).map(Iterator::count);
     for count in 1..=9 {
         let done = start()?;
         ensure!(done.status.success() && kept()? == count.min(7), "{done:?}");
@@ -275,8 +275,8 @@ async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Re
 
 #[tokio::test]
 async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer() -> Result<()> {
-    let folder = TempDir::new()?;
-    let tokens = tokens_file(&folder)?;
+    let directory = TempDir::new()?;
+    let tokens = tokens_file(&directory)?;
     let mut old = Cluster::start_with_tls(1, &tokens).await?;
     old.kill(Name::Replica(old.follower().await?));
     old.run_bazaar("reprice", &["stocks", "reprice", "S1", "2.00", "--token", "boss"]).await?;
@@ -307,7 +307,7 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
     let mut new = Cluster::start_with_tls(1, &tokens).await?;
     new.kill_all()?;
     let [one, two, _] = REPLICAS.map(|id| old.data(Name::Replica(id)));
-    let data = new.folder().join("restored");
+    let data = new.directory().join("restored");
     let said = new
         .run_bazaar(
             "recover",
@@ -317,7 +317,7 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
     ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
     for name in REPLICAS.map(Name::Replica) {
         fs::remove_dir_all(new.data(name))?;
-        fs::rename(data.join(name.folder()), new.data(name))?;
+        fs::rename(data.join(name.directory()), new.data(name))?;
     }
     for name in new.names() {
         new.launch(name, false)?;

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 /// Runs `bazaar` in a shell, and requires an exit code. Returns standard output, followed by standard error.
 fn exits(cluster: &Cluster, code: i32, line: &str) -> Result<String> {
     let mut shell = Command::new("bash");
-    shell.args(["-c", &format!("\"$0\" {line}")]).arg(binary("bazaar")).current_dir(cluster.folder());
+    shell.args(["-c", &format!("\"$0\" {line}")]).arg(binary("bazaar")).current_dir(cluster.directory());
     shell.env("BAZAAR_CONFIG", cluster.config()).env("BAZAAR_URL", cluster.url());
     let done = run(shell)?;
     ensure!(done.status.code() == Some(code), "{line}: {done:?}");
@@ -108,9 +108,9 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
 
 #[tokio::test]
 async fn orders_that_a_token_cannot_see_are_not_reported_as_lost() -> Result<()> {
-    let folder = TempDir::new()?;
-    let config = tokens_file(&folder)? + "anonymous_reads = true\n";
-    let file = folder.path().join("tokens.toml");
+    let directory = TempDir::new()?;
+    let config = tokens_file(&directory)? + "anonymous_reads = true\n";
+    let file = directory.path().join("tokens.toml");
     let bound = format!("[[token]]\nname = 'eve'\nhash = '{}'\nscopes = ['trade']\naccount = 'eve'\n", hash("eve"));
     fs::write(&file, fs::read_to_string(&file)? + &bound)?;
     script(
@@ -276,7 +276,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
         )?;
         report(cluster, 0, "basket new buy S5 1")?["id"].as_u64().context("the basket has no id")
     };
-    let (restored, _) = Cluster::start_restored(&old.folder().join("orders.backup")).await?;
+    let (restored, _) = Cluster::start_restored(&old.directory().join("orders.backup")).await?;
     let restored_id = verify(&restored)?;
     script(&restored, &[("basket confirm 4", 5, "basket not found")])?;
     drop(restored);
@@ -287,7 +287,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
     )?;
     for name in REPLICAS.map(Name::Replica) {
         fs::remove_dir_all(old.data(name))?;
-        fs::rename(old.folder().join("recovered").join(name.folder()), old.data(name))?;
+        fs::rename(old.directory().join("recovered").join(name.directory()), old.data(name))?;
     }
     start_again(&mut old).await?;
     let recovered_id = verify(&old)?;

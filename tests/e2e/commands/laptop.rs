@@ -16,7 +16,7 @@ use bazaar_protocol::config::ClusterConfig;
 
 use super::local_cluster::Local;
 
-/// Runs commands in a new shell, in another folder.
+/// Runs commands in a new shell, in another directory.
 fn shell(commands: &str) -> Result<String> {
     let mut shell = Command::new("sh");
     shell.args(["-ec", commands]).current_dir("/");
@@ -177,8 +177,8 @@ fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     }
     let plain = bazaar(&cluster, "buy S0 1")?;
     ensure!(!plain.status.success() && plain.err.contains("cluster-credentials/env"), "{plain:?}");
-    let folder = cluster.prepared.folder().display();
-    let restored = shell(&format!("{commands}\ncd '{folder}'; {own} backup file; {own} restore file --data new"))?;
+    let directory = cluster.prepared.directory().display();
+    let restored = shell(&format!("{commands}\ncd '{directory}'; {own} backup file; {own} restore file --data new"))?;
     ensure!(restored.contains("--secure"), "the advice would turn off authentication: {restored}");
     let refused =
         shell(&format!("{commands}\n{own} buy Mug 1\nunset BAZAAR_TOKEN\n! {own} buy Mug 1 --output json 2>&1"))?;

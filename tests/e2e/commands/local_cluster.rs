@@ -30,7 +30,7 @@ const UNPRIVILEGED: u32 = 65_534;
 
 /// A cluster of `bazaar cluster`. Dropping it stops the processes.
 pub(crate) struct Local {
-    /// Provides the folder, ports and configuration.
+    /// Provides the directory, ports and configuration.
     pub(crate) prepared: Cluster,
 }
 
@@ -46,7 +46,7 @@ impl Local {
     }
 
     pub(crate) fn data(&self) -> PathBuf {
-        self.prepared.folder().join("data")
+        self.prepared.directory().join("data")
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
@@ -215,7 +215,7 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
     ensure!(done.out.contains(&format!("dashboard:     http://{address}/ui")), "{done:?}");
     cluster.wait_healthy().context("'status' does not know the address from the environment of 'start'")?;
 
-    let link = cluster.prepared.folder().join("link");
+    let link = cluster.prepared.directory().join("link");
     symlink(cluster.data(), &link)?;
     let mut linked = Command::new(binary("bazaar"));
     linked
@@ -243,10 +243,10 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn another_user_cannot_control_a_cluster() -> Result<()> {
     let cluster = Local::start()?;
-    // Only the test's user can open its folder, but other clusters may be in a shared one.
-    fs::set_permissions(cluster.prepared.folder(), fs::Permissions::from_mode(0o755))?;
+    // Only the test's user can open its directory, but other clusters may be in a shared one.
+    fs::set_permissions(cluster.prepared.directory(), fs::Permissions::from_mode(0o755))?;
     // The other user may have no access to the checkout.
-    let program = cluster.prepared.folder().join("bazaar");
+    let program = cluster.prepared.directory().join("bazaar");
     let copied = Command::new("install").arg(binary("bazaar")).arg(&program).status()?;
     ensure!(copied.success(), "cannot copy the program");
     for arguments in [&["status"][..], &["stop"], &["kill", "1"]] {
@@ -305,7 +305,7 @@ fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
 }
 
 #[test]
-fn replace_keeps_the_old_data_folder() -> Result<()> {
+fn replace_keeps_the_old_data_directory() -> Result<()> {
     let cluster = Local::start()?;
     let done = run(cluster.command(&["replace", "2"]))?;
     ensure!(done.status.success() && done.out.contains("replaced replica 2"), "{done:?}");

@@ -22,7 +22,7 @@ fn bazaar(cluster: &Local, line: &str) -> Result<Finished> {
     let mut command = Command::new(binary("bazaar"));
     command.args(line.split(' ')).args(["--url", &cluster.prepared.url()]).arg("--config");
     run({
-        command.arg(cluster.prepared.config()).current_dir(cluster.prepared.folder());
+        command.arg(cluster.prepared.config()).current_dir(cluster.prepared.directory());
         command
     })
 }
@@ -44,7 +44,7 @@ fn fails(cluster: &Local, line: &str, code: i32, reason: &str) -> Result<()> {
 #[tokio::test]
 async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_added_again() -> Result<()> {
     let cluster = Local::start()?;
-    let file = |name: &str| cluster.prepared.folder().join(name);
+    let file = |name: &str| cluster.prepared.directory().join(name);
     fs::write(file("stocks.csv"), "name,price,quantity,max_quantity\nNewCo,9.99,500,1000\nS1,20,5,\n")?;
     let imported = succeeds(&cluster, "stocks import stocks.csv")?;
     ensure!(
@@ -130,7 +130,7 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
     let retry = succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2@other --key count")?;
     ensure!(retry.contains("this key was used before"), "{retry}");
 
-    let file = cluster.prepared.folder().join("new.csv");
+    let file = cluster.prepared.directory().join("new.csv");
     for (wrong, reason) in [
         ("T,,,19", "T: quantity limit exceeded"),
         ("Unknown,1,,", "Unknown: a new stock needs a price and a quantity"),

@@ -96,9 +96,9 @@ pub(crate) struct Image {
     /// `UID:GID`.
     pub(crate) user: String,
     /// The working directory.
-    pub(crate) folder: String,
-    /// The folders that belong to the user, as a volume on one of them then does.
-    pub(crate) own_folders: Vec<String>,
+    pub(crate) directory: String,
+    /// The directories that belong to the user, as a volume on one of them then does.
+    pub(crate) own_directories: Vec<String>,
     /// The configuration files, as a path in the checkout and one in the image. Every user can read them.
     pub(crate) files: [(String, String); 2],
 }
@@ -120,13 +120,13 @@ impl Image {
             .collect();
         ensure!(!environment.is_empty(), "the Dockerfile sets no environment");
         // The Debian package brings the working directory and the stocks.
-        let folder = line("WORKDIR")?;
+        let directory = line("WORKDIR")?;
         let stocks = ("config/stocks.toml".into(), "/etc/bazaar/stocks.toml".into());
         let created = line("RUN install --directory --owner=bazaar --group=bazaar")?;
-        let own_folders = created.split(' ').chain([folder.as_str()]).map(str::to_owned).collect();
+        let own_directories = created.split(' ').chain([directory.as_str()]).map(str::to_owned).collect();
         let copied = line("COPY --chmod=644")?;
         let (source, target) = copied.split_once(' ').context("COPY has no target")?;
         let files = [stocks, (source.into(), target.into())];
-        Ok(Self { environment, user: line("USER")?, folder, own_folders, files })
+        Ok(Self { environment, user: line("USER")?, directory, own_directories, files })
     }
 }

@@ -1,7 +1,7 @@
 //! Runs containers without a container engine. Each program runs as process 1 in its own namespaces, with the environment,
 //! user and files from `compose.yaml` and the `Dockerfile`.
 //!
-//! The image contains this machine's `/usr` and the built programs, or the files in the folder `BAZAAR_IMAGE_ROOT`.
+//! The image contains this machine's `/usr` and the built programs, or the files in the directory `BAZAAR_IMAGE_ROOT`.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,8 @@ use bazaar_harness::{
 
 use super::compose::{Image, Service};
 
-/// Prepares the container's files and starts its program. Arguments: an empty folder for the container's root, the image's
-/// folder (may be empty), the folder of the built programs, the hosts file, `SOURCE=TARGET` for each volume, `--`, the program.
+/// Prepares the container's files and starts its program. Arguments: an empty directory for the container's root, the image's
+/// directory (may be empty), the directory of the built programs, the hosts file, `SOURCE=TARGET` for each volume, `--`, the program.
 const ENTER: &str = r#"
 set -e
 root=$1 image=$2 binaries=$3 hosts=$4
@@ -34,7 +34,7 @@ else
   mkdir -p "$root/usr" "$root/etc/bazaar" "$root/dev" "$root/proc" "$root/tmp" "$root/var/lib/bazaar"
   mount --rbind /usr "$root/usr"
   mount --bind "$binaries" "$root/usr/local/bin"
-  for folder in bin sbin lib lib64; do ln -s "usr/$folder" "$root/$folder"; done
+  for directory in bin sbin lib lib64; do ln -s "usr/$directory" "$root/$directory"; done
   echo 'root:x:0:0::/:/bin/sh
 bazaar:x:10001:10001::/var/lib/bazaar:/usr/sbin/nologin' >"$root/etc/passwd"
   echo 'root:x:0:
@@ -58,7 +58,7 @@ exec chroot "$root" "$@"
 #[derive(Debug)]
 pub(crate) struct Engine {
     image: Image,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 #[derive(Debug)]
@@ -71,14 +71,14 @@ pub(crate) struct Container {
 }
 
 impl Engine {
-    /// Keeps the hosts file, logs and root folders of containers in `folder`. `hosts` maps names to addresses.
-    pub(crate) fn new(folder: &Path, hosts: &BTreeMap<String, String>) -> Result<Self> {
+    /// Keeps the hosts file, logs and root directories of containers in `directory`. `hosts` maps names to addresses.
+    pub(crate) fn new(directory: &Path, hosts: &BTreeMap<String, String>) -> Result<Self> {
         let lines = hosts.iter().map(|(name, address)| format!("{address} {name}\n"));
         let text = format!("127.0.0.1 localhost\n{}", lines.collect::<String>());
-        fs::write(folder.join("hosts"), text)?;
+        fs::write(directory.join("hosts"), text)?;
         // Users other than root read the hosts file too.
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
-        Ok(Self { image: Image::load()?, folder: folder.to_owned() })
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+        Ok(Self { image: Image::load()?, directory: directory.to_owned() })
     }
 
     /// What a container has written so far.
@@ -87,21 +87,21 @@ impl Engine {
     }
 
     fn log(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.log"))
+        self.directory.join(format!("{name}.log"))
     }
 
     /// Starts a container. `prefix` is a command that runs it on a host of the network.
     pub(crate) async fn start(&self, name: &str, service: &Service, prefix: &[String]) -> Result<Container> {
-        let root = self.folder.join(format!("{name}.root"));
+        let root = self.directory.join(format!("{name}.root"));
         fs::create_dir_all(&root)?;
         let binaries = binary("").to_string_lossy().into_owned();
         let own_root = std::env::var("BAZAAR_IMAGE_ROOT").unwrap_or_default();
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let mut arguments: Vec<String> =
             ["--mount", "--pid", "--fork", "sh", "-c", ENTER, "sh"].map(str::to_owned).into();
-        arguments.extend([text(root), own_root, binaries, text(self.folder.join("hosts"))]);
+        arguments.extend([text(root), own_root, binaries, text(self.directory.join("hosts"))]);
         for (source, target) in &self.image.files {
-            let copy = self.folder.join(format!("{name}{}", target.replace('/', "-")));
+            let copy = self.directory.join(format!("{name}{}", target.replace('/', "-")));
             fs::copy(project().join(source), &copy)?;
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
             arguments.push(format!("{}={target}", copy.display()));
@@ -121,14 +121,14 @@ impl Engine {
     /// Converts a volume to `SOURCE=TARGET`, and creates it if it is missing, like a container engine.
     fn mount(&self, volume: &str) -> Result<String> {
         let Some((name, target)) = volume.split_once(':') else {
-            let source = tempfile::tempdir_in(&self.folder)?.keep();
+            let source = tempfile::tempdir_in(&self.directory)?.keep();
             fs::set_permissions(&source, fs::Permissions::from_mode(0o1777))?;
             return Ok(format!("{}={volume}", source.display()));
         };
-        let source = self.folder.join("volumes").join(name);
+        let source = self.directory.join("volumes").join(name);
         if !source.exists() {
             fs::create_dir_all(&source)?;
-            if self.image.own_folders.iter().any(|folder| folder == target) {
+            if self.image.own_directories.iter().any(|directory| directory == target) {
                 chown(&source, Some(self.user()?.0.parse()?), None)?;
             }
         }
@@ -144,7 +144,7 @@ impl Engine {
         let (uid, gid) = self.user()?;
         let mut words = vec!["setpriv".to_owned(), format!("--reuid={uid}"), format!("--regid={gid}")];
         words.extend(["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"].map(str::to_owned));
-        words.extend(["env", "-i", "-C", &self.image.folder].map(str::to_owned));
+        words.extend(["env", "-i", "-C", &self.image.directory].map(str::to_owned));
         words.push("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
         let environment = self.image.environment.iter().chain(&service.environment);
         words.extend(environment.map(|(name, value)| format!("{name}={value}")));

@@ -19,24 +19,27 @@ fn only_the_frontend_is_published_and_only_on_this_machine() -> Result<()> {
 }
 
 #[test]
-fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
+fn services_have_health_checks_and_separate_data_directories() -> Result<()> {
     let compose = Compose::load()?;
-    let mut folders = BTreeSet::new();
+    let mut directories = BTreeSet::new();
     for (name, service) in &compose.services {
         ensure!(
             (compose.is_one_shot(name) || service.profiles == ["tools"]) != service.healthcheck.is_some(),
             "{name}: every service needs a health check, except those that run once"
         );
         let own = service.volumes.iter().filter(|volume| volume.contains(":/var/lib/bazaar"));
-        for folder in own {
-            ensure!(folders.insert(folder.clone()), "{name} shares the folder {folder} with another service");
+        for directory in own {
+            ensure!(
+                directories.insert(directory.clone()),
+                "{name} shares the directory {directory} with another service"
+            );
         }
     }
-    ensure!(folders.len() == 4, "expected folders for three replicas and the catalog, got {folders:?}");
+    ensure!(directories.len() == 4, "expected directories for three replicas and the catalog, got {directories:?}");
     Ok(())
 }
 
-/// The engine would create a missing folder for root, and the containers' user may be unable to read a file.
+/// The engine would create a missing directory for root, and the containers' user may be unable to read a file.
 #[test]
 fn no_service_mounts_a_path_of_this_machine() -> Result<()> {
     for (name, service) in &Compose::load()?.services {
@@ -84,11 +87,11 @@ fn the_image_contains_all_programs_of_compose() -> Result<()> {
 /// The Dockerfile runs the scripts of the clone, and Git for Windows changes line ends by default.
 #[test]
 fn a_clone_with_the_settings_of_windows_has_scripts_that_start() -> Result<()> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let commands = r#"git init --quiet . && cp -r "$1/.gitattributes" "$1/scripts" . && git add . &&
         git -c core.autocrlf=true checkout-index --all --prefix=clone/ && clone/scripts/build/package --help"#;
     let mut shell = Command::new("sh");
-    shell.args(["-c", commands, "sh"]).arg(project()).current_dir(&folder);
+    shell.args(["-c", commands, "sh"]).arg(project()).current_dir(&directory);
     let done = run(shell)?;
     ensure!(done.status.success() && done.out.starts_with("usage:"), "{done:?}");
     Ok(())

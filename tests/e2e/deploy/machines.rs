@@ -91,9 +91,9 @@ fn guide() -> Result<[String; 11]> {
 /// Runs commands on the operator's machine, in one shell in which each must succeed.
 fn as_operator(commands: &str) -> Result<()> {
     let network = Network::create(&MACHINES)?;
-    let folder = TempDir::new()?;
+    let directory = TempDir::new()?;
     for host in MACHINES {
-        let machine = folder.path().join(host.0.to_string());
+        let machine = directory.path().join(host.0.to_string());
         fs::create_dir(&machine)?;
         fs::write(machine.join("enter"), network.command_prefix(host).join(" "))?;
     }
@@ -101,10 +101,10 @@ fn as_operator(commands: &str) -> Result<()> {
     let output = Command::new("unshare")
         .args(["--pid", "--kill-child", "--mount-proc", "timeout", "900", "bash", "-euc", PREPARE, "bash"])
         .arg(format!("exec 2>&1; trap 'tail -n 8 $MACHINES/*/*.log' ERR; set -E; {HELPERS}{commands}"))
-        .current_dir(&folder)
+        .current_dir(&directory)
         .env_clear()
         .env("PATH", std::env::var("PATH")?)
-        .env("MACHINES", folder.path())
+        .env("MACHINES", directory.path())
         .env("PROGRAMS", binary(""))
         .env("UNITS", project().join("deploy/systemd"))
         .env("STAND_IN", project().join("tests/e2e/deploy/machines.sh"))

@@ -44,7 +44,7 @@ start() {
   [ ! -e "${forbidden#!}" ] || return 0
   user=$(setting User)
   variables=$(setting Environment; grep -hsv '^#' $(setting EnvironmentFile) || true)
-  for folder in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$folder"; done
+  for directory in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$directory"; done
   {
     flock 9
     setpriv --reuid="$user" --regid="$user" --clear-groups env -iC / $variables $(setting ExecStart) &>>"$MACHINE/$unit.log" &

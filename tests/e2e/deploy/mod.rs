@@ -47,26 +47,26 @@ fn adapt(mut block: String, changes: &[(&str, &str)]) -> Result<String> {
 }
 
 struct Project {
-    // Dropped before the network and the folder, which the containers use.
+    // Dropped before the network and the directory, which the containers use.
     running: BTreeMap<String, Container>,
     compose: Compose,
     engine: Engine,
     network: Network,
-    folder: TempDir,
+    directory: TempDir,
     client: reqwest::Client,
 }
 
 impl Project {
     fn new() -> Result<Self> {
-        let folder = TempDir::new()?;
+        let directory = TempDir::new()?;
         let compose = Compose::load()?;
         let hosts: Vec<Host> = (1..).take(compose.services.len()).map(Host).collect();
         let network = Network::create(&hosts)?;
         let addresses =
             compose.services.keys().cloned().zip(hosts.iter().map(|host| network.address(*host).to_string()));
-        let engine = Engine::new(folder.path(), &addresses.collect())?;
+        let engine = Engine::new(directory.path(), &addresses.collect())?;
         let client = bazaar_runtime::security::tls::http_client().build()?;
-        Ok(Self { running: BTreeMap::new(), compose, engine, network, folder, client })
+        Ok(Self { running: BTreeMap::new(), compose, engine, network, directory, client })
     }
 
     fn service(&self, name: &str) -> Result<&Service> {
@@ -214,7 +214,7 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
     let wiped = others.next().context("there is no follower")?;
     let other = others.next().context("there is only one follower")?;
     project.kill(wiped).await?;
-    fs::remove_dir_all(project.folder.path().join("volumes").join(wiped))?;
+    fs::remove_dir_all(project.directory.path().join("volumes").join(wiped))?;
     let second = project.bought("second").await?;
     project.up().await?;
     project.wait_joining(wiped).await?;

@@ -16,13 +16,13 @@ use crate::{api::stream::Followed, browser::Browser};
 const NGINX: &str = "/usr/sbin/nginx";
 
 /// A complete configuration that caches every response for as long as the frontend allows.
-fn configuration(folder: &Path, guide: &str) -> String {
-    let folder = folder.display();
+fn configuration(directory: &Path, guide: &str) -> String {
+    let directory = directory.display();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let temporary = temporary.map(|kind| format!("{kind}_temp_path {folder}/nginx-{kind};\n")).concat();
+    let temporary = temporary.map(|kind| format!("{kind}_temp_path {directory}/nginx-{kind};\n")).concat();
     format!(
-        "daemon off;\nmaster_process off;\npid {folder}/nginx.pid;\nerror_log stderr;\nevents {{}}\nhttp {{\n\
-         access_log off;\n{temporary}proxy_cache_path {folder}/nginx-cache keys_zone=answers:1m;\n\
+        "daemon off;\nmaster_process off;\npid {directory}/nginx.pid;\nerror_log stderr;\nevents {{}}\nhttp {{\n\
+         access_log off;\n{temporary}proxy_cache_path {directory}/nginx-cache keys_zone=answers:1m;\n\
          proxy_cache answers;\nproxy_cache_valid any 1h;\n{guide}}}\n"
     )
 }
@@ -42,12 +42,12 @@ async fn start(listen: &str) -> Result<(Cluster, Process)> {
         ("/etc/ssl/private/shop.example.key", &cluster.certificate("catalog.key")),
     ];
     let guide = adapt(block("deploy.md", "proxy_pass")?, &changes)?;
-    let file = cluster.folder().join("nginx.conf");
-    fs::write(&file, configuration(cluster.folder(), &guide))?;
+    let file = cluster.directory().join("nginx.conf");
+    fs::write(&file, configuration(cluster.directory(), &guide))?;
     let arguments = [Path::new("-c"), &file, Path::new("-e"), Path::new("stderr")];
-    let nginx = Process::start(NGINX, arguments, &cluster.folder().join("nginx.log"))?;
+    let nginx = Process::start(NGINX, arguments, &cluster.directory().join("nginx.log"))?;
     // nginx writes this file after it has opened its port.
-    let has_started = || async { cluster.folder().join("nginx.pid").exists().then_some(()) };
+    let has_started = || async { cluster.directory().join("nginx.pid").exists().then_some(()) };
     wait_until("nginx has started", has_started).await.with_context(|| nginx.output())?;
     Ok((cluster, nginx))
 }
@@ -96,7 +96,7 @@ async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_
 async fn behind_a_proxy_without_tls_the_dashboard_sends_a_token_only_if_the_user_allows_it() -> Result<()> {
     let ports = Ports::take()?;
     let (cluster, _nginx) = start(&format!("127.0.0.1:{}", ports.get(0))).await?;
-    let page = Browser::open(cluster.folder()).await?;
+    let page = Browser::open(cluster.directory()).await?;
     page.go(&format!("http://shop.example:{}/ui", ports.get(0))).await?;
     page.send_keys("#token", "test\u{e007}").await?;
     page.wait_for_text("#sign-in-error", "would get the token unencrypted").await?;

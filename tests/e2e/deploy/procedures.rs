@@ -46,9 +46,9 @@ impl Project {
     async fn follow_until(&mut self, commands: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
         let script = format!("{DOCKER}\n{}", commands.replace("deploy/", &scripts));
-        let errors = self.folder.path().join("errors");
+        let errors = self.directory.path().join("errors");
         let mut shell = Command::new("timeout");
-        shell.current_dir(&self.folder).stderr(fs::File::create(&errors)?);
+        shell.current_dir(&self.directory).stderr(fs::File::create(&errors)?);
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut codes = shell.stdin.take().context("no input")?;
@@ -89,7 +89,7 @@ impl Project {
             }
             ["compose", "down", "--volumes"] => {
                 self.down().await?;
-                fs::remove_dir_all(self.folder.path().join("volumes"))?;
+                fs::remove_dir_all(self.directory.path().join("volumes"))?;
             }
             _ => bail!("this test does not know the command"),
         }
@@ -146,7 +146,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.wait_all_healthy().await?;
     project.down().await?;
     for replica in ["order-1", "order-2", "order-3"] {
-        fs::remove_dir_all(project.folder.path().join("volumes").join(replica))?;
+        fs::remove_dir_all(project.directory.path().join("volumes").join(replica))?;
     }
     let refusal = project.up().await.err().context("an empty cluster has started")?;
     ensure!(refusal.to_string().contains("has run here"), "{refusal}");
@@ -159,7 +159,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
 
 #[test]
 fn a_restore_under_compose_keeps_a_second_one_out_and_gives_advice_after_a_signal() -> Result<()> {
-    // In the exported function, $0 and $$ are those of the restore script. A folder stands for the named container.
+    // In the exported function, $0 and $$ are those of the restore script. A directory stands for the named container.
     let script = r#"docker() {
           case $* in
             *--name*) mkdir "$CONTAINERS/restore" ;;

@@ -21,12 +21,12 @@ async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() ->
     cluster.enable_tls_and_tokens()?;
     cluster.launch_all().await?;
 
-    let folder = cluster.folder().join("prometheus");
-    fs::create_dir_all(folder.join("bazaar"))?;
+    let directory = cluster.directory().join("prometheus");
+    fs::create_dir_all(directory.join("bazaar"))?;
     for file in ["authority.pem", "monitor.pem", "monitor.key"] {
-        fs::copy(cluster.certificate(file), folder.join("bazaar").join(file))?;
+        fs::copy(cluster.certificate(file), directory.join("bazaar").join(file))?;
     }
-    fs::copy(project().join("deploy/monitoring/alerts.yml"), folder.join("alerts.yml"))?;
+    fs::copy(project().join("deploy/monitoring/alerts.yml"), directory.join("alerts.yml"))?;
     let mut guide = block("operations.md", "scrape_configs:")?;
     let replicas = [1, 2, 3].map(|id| (Name::Replica(id), 16_025 + id));
     for (name, port) in [(Name::Frontend(1), 8_082), (Name::Catalog, 8_087)].into_iter().chain(replicas) {
@@ -34,16 +34,16 @@ async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() ->
         // In other quotes, so that a later step cannot replace it again.
         guide = adapt(guide, &[(&format!("\"127.0.0.1:{port}\""), &format!("'{address}'"))])?;
     }
-    fs::write(folder.join("prometheus.yml"), format!("global: {{ scrape_interval: 1s }}\n{guide}"))?;
+    fs::write(directory.join("prometheus.yml"), format!("global: {{ scrape_interval: 1s }}\n{guide}"))?;
 
     let ports = Ports::take()?;
     let address = format!("127.0.0.1:{}", ports.get(0));
     let arguments = [
-        format!("--config.file={}/prometheus.yml", folder.display()),
-        format!("--storage.tsdb.path={}/data", folder.display()),
+        format!("--config.file={}/prometheus.yml", directory.display()),
+        format!("--storage.tsdb.path={}/data", directory.display()),
         format!("--web.listen-address={address}"),
     ];
-    let prometheus = Process::start(&prometheus.to_string_lossy(), arguments, &folder.join("log"))?;
+    let prometheus = Process::start(&prometheus.to_string_lossy(), arguments, &directory.join("log"))?;
     let get = async |path: &str| -> Option<Value> {
         cluster.client().get(format!("http://{address}/api/v1/{path}")).send().await.ok()?.json().await.ok()
     };

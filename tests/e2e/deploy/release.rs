@@ -6,11 +6,11 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use bazaar_harness::{command::run, process::binary, project};
 
-/// Runs commands in an empty folder, in one shell in which each must succeed. `$project` is the checkout.
+/// Runs commands in an empty directory, in one shell in which each must succeed. `$project` is the checkout.
 fn shell(commands: &str) -> Result<()> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut shell = Command::new("bash");
-    shell.args(["-euxo", "pipefail", "-c", commands]).current_dir(&folder);
+    shell.args(["-euxo", "pipefail", "-c", commands]).current_dir(&directory);
     shell.env("project", project()).env("programs", binary(""));
     let done = run(shell)?;
     ensure!(done.status.success(), "{done:?}");

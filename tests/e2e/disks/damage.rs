@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
-    faults::disk::copy_folder,
+    faults::disk::copy_directory,
     refusal::{check_error, check_reason},
 };
 use bazaar_order_raft::state_machine::{
@@ -62,7 +62,7 @@ async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
         }
     }
     cluster.wait_status("it was repaired 3 times already").await?;
-    fs::rename(data.join("damaged-2"), cluster.folder().join("archived"))?;
+    fs::rename(data.join("damaged-2"), cluster.directory().join("archived"))?;
     repaired(&cluster, 1, 2).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
@@ -72,13 +72,13 @@ fn go_back(cluster: &mut Cluster, name: Name) -> Result<()> {
     cluster.kill(name);
     let data = cluster.data(name);
     fs::remove_dir_all(&data)?;
-    copy_folder(&data.with_extension("old"), &data)?;
+    copy_directory(&data.with_extension("old"), &data)?;
     cluster.launch(name, false)
 }
 
 async fn keep_copy(cluster: &mut Cluster, name: Name) -> Result<()> {
     cluster.stop(name).await?;
-    copy_folder(&cluster.data(name), &cluster.data(name).with_extension("old"))?;
+    copy_directory(&cluster.data(name), &cluster.data(name).with_extension("old"))?;
     cluster.restart(name).await
 }
 
@@ -137,7 +137,7 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "20").await?;
     let data = cluster.data(Name::Replica(3));
-    fs::rename(data.join("raft"), cluster.folder().join("gone"))?;
+    fs::rename(data.join("raft"), cluster.directory().join("gone"))?;
     repaired(&cluster, 3, 1).await?;
     cluster.check(Some(&records)).await?;
     fs::rename(&data, data.with_extension("gone"))?;
@@ -150,10 +150,10 @@ async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let records = trade(&cluster, "400").await?;
     // A follower that lags would have too few orders.
     cluster.check(Some(&records)).await?;
-    for (id, folder) in [(1, "state"), (2, "raft")] {
+    for (id, directory) in [(1, "state"), (2, "raft")] {
         let name = Name::Replica(id);
         stop_and_compact(&mut cluster, id).await?;
-        flip(&largest(&cluster.data(name).join(folder), "0", ".sst")?, |bytes| bytes / 3)?;
+        flip(&largest(&cluster.data(name).join(directory), "0", ".sst")?, |bytes| bytes / 3)?;
         cluster.launch(name, false)?;
         let reason = repaired(&cluster, id, 1).await?;
         ensure!(reason.contains("Corruption"), "{reason}");

@@ -3,7 +3,9 @@
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, refusal::check_error, wait_until};
+use bazaar_harness::{
+    Cluster, Name, cluster::REPLICAS, faults::disk::copy_directory, refusal::check_error, wait_until,
+};
 use bazaar_protocol::ErrorKind;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
@@ -84,9 +86,9 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
     other.kill(name);
     let here = one.data(name);
     let there = other.data(name);
-    let aside = one.folder().join("aside");
+    let aside = one.directory().join("aside");
     for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
-        copy_folder(from, to)?;
+        copy_directory(from, to)?;
         fs::remove_dir_all(from)?;
     }
     let error = refusal(&mut one, id).await?;
@@ -97,7 +99,7 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
     let error = refusal_of(&mut one, id, true).await?;
     ensure!(error.contains("cannot be bootstrapped into test-cluster"), "{error}");
     for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
-        copy_folder(from, to)?;
+        copy_directory(from, to)?;
         fs::remove_dir_all(from)?;
     }
     one.restart(name).await?;
@@ -113,19 +115,19 @@ async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     trade(&cluster, "50").await?;
     let id = 1;
     let name = Name::Replica(id);
-    let before = cluster.folder().join("before");
+    let before = cluster.directory().join("before");
     cluster.kill_all()?;
-    copy_folder(&cluster.data(name), &before)?;
+    copy_directory(&cluster.data(name), &before)?;
     for name in cluster.names().filter(|name| !matches!(name, Name::Frontend(_))) {
         fs::remove_dir_all(cluster.data(name))?;
     }
-    fs::remove_file(cluster.folder().join("acknowledged"))?;
+    fs::remove_file(cluster.directory().join("acknowledged"))?;
     for name in cluster.names() {
         cluster.launch_wrapped(&["env", "BAZAAR_ORDER_BOOTSTRAP=begun-anew"], name, false)?;
     }
     cluster.wait_all_ready().await?;
     cluster.kill(name);
-    let new = cluster.folder().join("new");
+    let new = cluster.directory().join("new");
     fs::rename(cluster.data(name), &new)?;
     fs::rename(&before, cluster.data(name))?;
     fs::write(cluster.data(name).with_extension("log"), "")?;
@@ -144,7 +146,7 @@ async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     fs::remove_dir_all(cluster.data(name))?;
     fs::rename(&new, cluster.data(name))?;
     cluster.restart(name).await?;
-    cluster.check(Some(&cluster.folder().join("acknowledged"))).await.map(drop)
+    cluster.check(Some(&cluster.directory().join("acknowledged"))).await.map(drop)
 }
 
 #[tokio::test]

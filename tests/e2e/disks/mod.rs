@@ -24,7 +24,7 @@ const SMALL_SNAPSHOTS: &str = "raft.snapshot_every_entries = 40\nraft.log_kept_e
 
 /// Runs a workload, which must succeed. Returns the file with all orders acknowledged so far.
 async fn trade(cluster: &Cluster, requests: &str) -> Result<PathBuf> {
-    let records = cluster.folder().join("acknowledged");
+    let records = cluster.directory().join("acknowledged");
     let path = records.to_str().context("the path is not UTF-8")?;
     let arguments = ["workload", "--requests", requests, "--clients", "4", "--prob", "1", "--records", path];
     let report = wait_success(cluster.start_bazaar("workload", &arguments)?).await?;
@@ -38,15 +38,15 @@ async fn check_the_rest(cluster: &Cluster, records: &Path) -> Result<()> {
     cluster.run_bazaar("check", &["check", "--allow-unreachable", "--records", records]).await.map(drop)
 }
 
-/// The largest file below a folder whose name starts and ends like this.
-fn largest(folder: &Path, begins: &str, ends: &str) -> Result<PathBuf> {
+/// The largest file below a directory whose name starts and ends like this.
+fn largest(directory: &Path, begins: &str, ends: &str) -> Result<PathBuf> {
     let named = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.starts_with(begins) && name.ends_with(ends)
     };
     let found =
-        files(folder)?.into_iter().filter(named).max_by_key(|path| path.metadata().map_or(0, |file| file.len()));
-    found.with_context(|| format!("no {begins}*{ends} in {}", folder.display()))
+        files(directory)?.into_iter().filter(named).max_by_key(|path| path.metadata().map_or(0, |file| file.len()));
+    found.with_context(|| format!("no {begins}*{ends} in {}", directory.display()))
 }
 
 /// The largest table file of the column family with the orders.
@@ -89,9 +89,9 @@ fn flip(file: &Path, at: fn(usize) -> usize) -> Result<()> {
 
 /// The newest complete checkpoint.
 fn checkpoint(data: &Path) -> Result<PathBuf> {
-    let folders = fs::read_dir(data.join("snapshots"))?.filter_map(|entry| entry.ok().map(|entry| entry.path()));
-    let finished =
-        folders.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("checkpoint-")));
+    let directories = fs::read_dir(data.join("snapshots"))?.filter_map(|entry| entry.ok().map(|entry| entry.path()));
+    let finished = directories
+        .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("checkpoint-")));
     finished.max().context("there is no checkpoint")
 }
 

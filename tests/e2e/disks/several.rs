@@ -26,9 +26,9 @@ async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
     // repaired, or make the next one notice its damage and restart, before the test has asked that one.
     let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("damaged-{number}")));
     let earlier_repairs: Vec<_> = damaged.iter().flat_map(copies).collect();
-    for folder in &earlier_repairs {
-        fs::create_dir(folder)?;
-        fs::write(folder.join("DAMAGED"), "")?;
+    for directory in &earlier_repairs {
+        fs::create_dir(directory)?;
+        fs::write(directory.join("DAMAGED"), "")?;
     }
     damage_old_orders(&mut cluster, damaged, 3).await?;
     // A backup reads all files.
@@ -36,8 +36,8 @@ async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
         cluster.wait_backup_refused(*id, ErrorKind::Internal, "Corruption").await?;
     }
     // A repair takes the first free name, so each `damaged-1` goes first, and in one step.
-    for (number, folder) in earlier_repairs.iter().enumerate() {
-        fs::rename(folder, cluster.folder().join(format!("archived-{number}")))?;
+    for (number, directory) in earlier_repairs.iter().enumerate() {
+        fs::rename(directory, cluster.directory().join(format!("archived-{number}")))?;
     }
     Ok(cluster)
 }
@@ -129,8 +129,8 @@ async fn two_intact_logs_and_the_state_of_the_third_replica_are_enough() -> Resu
     }
     for (id, lost) in [(1, &["state", "snapshots"][..]), (2, &["raft"]), (3, &["state", "snapshots"])] {
         cluster.stop(Name::Replica(id)).await?;
-        for folder in lost {
-            fs::remove_dir_all(cluster.data(Name::Replica(id)).join(folder))?;
+        for directory in lost {
+            fs::remove_dir_all(cluster.data(Name::Replica(id)).join(directory))?;
         }
     }
     for id in REPLICAS {
@@ -208,7 +208,7 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
     cluster.check(Some(&records)).await?;
     let orders = cluster.health(1).await?.orders;
     for id in REPLICAS {
-        fs::rename(cluster.data(Name::Replica(id)).join("raft"), cluster.folder().join(format!("gone-{id}")))?;
+        fs::rename(cluster.data(Name::Replica(id)).join("raft"), cluster.directory().join(format!("gone-{id}")))?;
     }
     for id in REPLICAS {
         // The first one to notice can begin its repair before the others have stopped.

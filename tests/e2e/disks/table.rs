@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
-    faults::disk::{copy_folder, files},
+    faults::disk::{copy_directory, files},
     wait_until,
 };
 use regex::Regex;
@@ -49,7 +49,7 @@ enum Others {
 
 #[derive(Debug)]
 struct Cell {
-    /// A file or folder, relative to the data directory.
+    /// A file or directory, relative to the data directory.
     path: PathBuf,
     damage: Damage,
     others: Others,
@@ -79,18 +79,18 @@ impl Table {
         cluster.client().post(snapshot).send().await?.error_for_status()?;
         has_checkpoint(&data).await?;
         cluster.stop(victim).await?;
-        copy_folder(&data, &older[1])?;
+        copy_directory(&data, &older[1])?;
         cluster.restart(victim).await?;
         trade(&cluster, "2").await?;
         cluster.kill(Name::Replica(BEHIND));
         // Otherwise a compaction could delete a file during the copy.
         cluster.signal(victim, "STOP")?;
-        copy_folder(&data, &older[0])?;
+        copy_directory(&data, &older[0])?;
         cluster.signal(victim, "CONT")?;
         let acknowledged = trade(&cluster, "20").await?;
         cluster.kill_all()?;
         for data in directories(&cluster) {
-            copy_folder(&data, &data.with_extension("intact"))?;
+            copy_directory(&data, &data.with_extension("intact"))?;
         }
         Ok(Self { cluster, acknowledged, older })
     }
@@ -127,7 +127,7 @@ impl Table {
                 }
             }
         }
-        println!("{} cells for {} kinds of files and folders: {:?}", cells.len(), kinds.len(), kinds.keys());
+        println!("{} cells for {} kinds of files and directories: {:?}", cells.len(), kinds.len(), kinds.keys());
         Ok(cells)
     }
 
@@ -156,7 +156,7 @@ impl Table {
             Damage::Deleted => return Ok(remove()?),
             Damage::OlderCopy => {
                 remove()?;
-                return copy_folder(&self.older_copy(path).context("there is no older copy")?, &target);
+                return copy_directory(&self.older_copy(path).context("there is no older copy")?, &target);
             }
         }
         Ok(fs::write(&target, bytes)?)
@@ -167,7 +167,7 @@ impl Table {
         self.cluster.kill_all()?;
         for data in directories(&self.cluster) {
             fs::remove_dir_all(&data)?;
-            copy_folder(&data.with_extension("intact"), &data)?;
+            copy_directory(&data.with_extension("intact"), &data)?;
         }
         self.damage(cell)?;
         let cluster = &mut self.cluster;

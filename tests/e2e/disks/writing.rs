@@ -95,7 +95,7 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     wait_until("the frontend is not ready for lack of space", is_unready).await?;
     cluster.run_bazaar("confirm", &["basket", "confirm", "1"]).await?;
     cluster.run_bazaar("read", &["order", "2"]).await?;
-    cluster.run_bazaar("backup", &["backup", &cluster.folder().join("orders.backup").to_string_lossy()]).await?;
+    cluster.run_bazaar("backup", &["backup", &cluster.directory().join("orders.backup").to_string_lossy()]).await?;
     drop(ballast);
     cluster.wait_status("Healthy").await?;
     ensure!(cluster.trade("second", "S0", "buy", 1).await?.1["data"]["number"] == 3);
@@ -112,7 +112,7 @@ async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
     let name = Name::Replica(id);
     cluster.stop(name).await?;
     // The GNU loader then writes down when it runs constructors and destructors.
-    let report = cluster.folder().join("loader").display().to_string();
+    let report = cluster.directory().join("loader").display().to_string();
     cluster.launch_wrapped(&["env", "LD_DEBUG=libs", &format!("LD_DEBUG_OUTPUT={report}")], name, false)?;
     cluster.wait_ready(name).await?;
     let report = format!("{report}.{}", cluster.process(name)?.id());
@@ -135,8 +135,8 @@ async fn fail_syncs(leads: bool) -> Result<()> {
     trade(&cluster, "50").await?;
     cluster.shim()?.fail_syncs(name, true)?;
     let (error, records) = trade_until_exit(&mut cluster, id, &[70]).await?;
-    let folder = cluster.data(name).join("raft");
-    ensure!(error.contains(&format!("cannot sync the Raft log in {}", folder.display())), "{error}");
+    let directory = cluster.data(name).join("raft");
+    ensure!(error.contains(&format!("cannot sync the Raft log in {}", directory.display())), "{error}");
     ensure!(error.contains("check the disk and start the replica again"), "{error}");
     check_the_rest(&cluster, &records).await?;
     cluster.shim()?.fail_syncs(name, false)?;
@@ -179,7 +179,7 @@ async fn snapshots_are_copied_if_hard_links_are_not_supported() -> Result<()> {
         let log = cluster.wait_logged(Name::Replica(id), "has no hard links").await?;
         ensure!(log.matches("has no hard links").count() == 1, "{log}");
     }
-    let backup = cluster.folder().join("orders.backup");
+    let backup = cluster.directory().join("orders.backup");
     cluster.run_bazaar("backup", &["backup", backup.to_str().context("the path is not UTF-8")?]).await?;
     // The log is short, so the new member gets such a snapshot.
     cluster.replace(cluster.follower().await?).await?;

@@ -11,7 +11,7 @@ use bazaar_catalog::{
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
-    faults::disk::copy_folder,
+    faults::disk::copy_directory,
     traffic::{AllowedFailures, Endpoint, Traffic},
     wait_until,
 };
@@ -126,7 +126,7 @@ async fn a_catalog_with_old_or_deleted_data_catches_up_exactly() -> Result<()> {
     let copy = fixture.cluster.data(Name::Catalog);
     let older = copy.with_extension("older");
     fixture.cluster.kill(Name::Catalog);
-    copy_folder(&copy, &older)?;
+    copy_directory(&copy, &older)?;
     fixture.restart_catalog().await?;
     fixture.cluster.kill(Name::Catalog);
     fs::remove_dir_all(&copy)?;
@@ -143,7 +143,7 @@ async fn a_catalog_restores_100_000_deleted_stocks() -> Result<()> {
     const LISTED: u64 = 100_000;
     let mut cluster = Cluster::prepare("")?;
     let stock = |number| format!("[[stock]]\nname = \"S{number}\"\nprice = 1.5\nquantity = {LISTED_QUANTITY}\n");
-    fs::write(cluster.folder().join("stocks.toml"), (0..LISTED).map(stock).collect::<String>())?;
+    fs::write(cluster.directory().join("stocks.toml"), (0..LISTED).map(stock).collect::<String>())?;
     for name in cluster.names() {
         cluster.launch(name, true)?;
     }
@@ -189,7 +189,7 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
 
     cluster.kill(FIRST);
     let binary_arguments = cluster.arguments(FIRST, false).1;
-    let log = cluster.folder().join("stale-ok.log");
+    let log = cluster.directory().join("stale-ok.log");
     let lenient = bazaar_harness::process::Process::start_wrapped(
         &["env", "BAZAAR_FRONTEND_READ_CONSISTENCY=stale-ok"],
         "bazaar-frontend",

@@ -48,7 +48,7 @@ async fn a_holder_that_freezes_again_and_again_is_suspended_until_it_stops() -> 
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 cluster.signal(holder, "CONT")
             };
-            let key = format!("{}-{round}", holder.folder());
+            let key = format!("{}-{round}", holder.directory());
             let ((status, body), ()) = tokio::try_join!(cluster.trade(&key, "S1", "sell", 1), resumed)?;
             ensure!(status == 200, "{status} {body}");
         }
@@ -106,8 +106,8 @@ async fn the_catalog_lists_a_lost_frontend_and_forgets_a_stopped_one() -> Result
 async fn replicas_reject_a_second_catalog() -> Result<()> {
     let cluster = Cluster::start().await?;
     let config = cluster.config();
-    let data = cluster.folder().join("second");
-    let log = cluster.folder().join("second.log");
+    let data = cluster.directory().join("second");
+    let log = cluster.directory().join("second.log");
     let arguments =
         ["--config", &config.to_string_lossy(), "--data", &data.to_string_lossy(), "--service", "127.0.0.1:0"]
             .map(String::from);

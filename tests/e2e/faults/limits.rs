@@ -19,7 +19,7 @@ const OPEN_FILES: usize = 256;
 #[tokio::test]
 async fn unwritable_logs_and_traces_do_not_block_processes() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
-    let pipe = cluster.folder().join("pipe");
+    let pipe = cluster.directory().join("pipe");
     ensure!(Command::new("mkfifo").arg(&pipe).status()?.success(), "cannot create a pipe");
     // Open at both ends and full. Nothing reads it.
     let _reader = File::options().read(true).write(true).open(&pipe)?;

@@ -20,26 +20,26 @@ const SEED: u64 = 7;
 const SLOW_BY_MS: u64 = 20;
 const FILES: usize = 3;
 
-/// A data folder, and the shim for processes that use it.
+/// A data directory, and the shim for processes that use it.
 struct Fixture {
-    folder: TempDir,
+    directory: TempDir,
     shim: Shim,
 }
 
 impl Fixture {
     fn start() -> Result<Self> {
-        let folder = TempDir::new()?;
-        let shim = Shim::install(folder.path())?;
-        let fixture = Self { folder, shim };
+        let directory = TempDir::new()?;
+        let shim = Shim::install(directory.path())?;
+        let fixture = Self { directory, shim };
         fs::create_dir(fixture.data())?;
         Ok(fixture)
     }
 
     fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.directory.path().join("data")
     }
 
-    /// Runs a shell command with the shim in the data folder. Returns whether it succeeded, and its output.
+    /// Runs a shell command with the shim in the data directory. Returns whether it succeeded, and its output.
     fn run(&self, command: &str) -> Result<(bool, String)> {
         let mut env = Command::new("env");
         env.args(self.shim.variables(NAME, &self.data())?).args(["sh", "-c", command]).current_dir(self.data());
@@ -95,8 +95,8 @@ fn a_power_cut_keeps_synced_data() -> Result<()> {
 fn a_power_cut_can_remove_unsynced_names() -> Result<()> {
     let fixture = Fixture::start()?;
     ensure!(fixture.append("log", true)? && fixture.append("renamed", true)? && fixture.run("sync .")?.0);
-    ensure!(fixture.append("other", true)? && fixture.run("mkdir folder && mv renamed folder.new")?.0);
-    ensure!(fixture.append("folder/file", true)? && fixture.run("sync folder")?.0);
+    ensure!(fixture.append("other", true)? && fixture.run("mkdir directory && mv renamed directory.new")?.0);
+    ensure!(fixture.append("directory/file", true)? && fixture.run("sync directory")?.0);
     let lost = fixture.cut_power_with_names()?;
     ensure!(lost == Lost { names: 3, ..Lost::default() }, "{lost:?}");
     ensure!(fixture.run("echo *")?.1 == "log renamed", "{:?}", fixture.run("ls -R")?);
@@ -109,9 +109,9 @@ fn a_power_cut_can_remove_unsynced_names() -> Result<()> {
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
 fn a_power_cut_keeps_synced_names() -> Result<()> {
     let fixture = Fixture::start()?;
-    ensure!(fixture.run("mkdir folder")?.0 && fixture.append("folder/file", true)?);
-    ensure!(fixture.run("sync folder . && echo more > folder/file && sync folder/file")?.0);
-    ensure!(fixture.cut_power_with_names()? == Lost::default() && fixture.length("folder/file")? == 5);
+    ensure!(fixture.run("mkdir directory")?.0 && fixture.append("directory/file", true)?);
+    ensure!(fixture.run("sync directory . && echo more > directory/file && sync directory/file")?.0);
+    ensure!(fixture.cut_power_with_names()? == Lost::default() && fixture.length("directory/file")? == 5);
     Ok(())
 }
 

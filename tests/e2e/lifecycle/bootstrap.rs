@@ -43,7 +43,7 @@ async fn start_the_rest(cluster: &mut Cluster) -> Result<()> {
 
 /// Runs `bazaar init`; returns its output.
 async fn init(cluster: &Cluster) -> Result<String> {
-    fs::write(cluster.folder().join("init"), "")?;
+    fs::write(cluster.directory().join("init"), "")?;
     cluster.run_bazaar("init", &["init"]).await
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::REPLICAS,
-    faults::disk::{copy_folder, empty_folder},
+    faults::disk::{copy_directory, empty_directory},
     wait_until,
 };
 
@@ -28,7 +28,7 @@ async fn roll_back(new_trades: u64) -> Result<()> {
         cluster.kill(name);
     }
     for data in replicas.map(|name| cluster.data(name)) {
-        copy_folder(&data, &data.with_extension("old"))?;
+        copy_directory(&data, &data.with_extension("old"))?;
     }
     start_replicas(&mut cluster).await?;
     buy(&cluster, "S1", 10).await?;
@@ -60,7 +60,7 @@ async fn a_catalog_gets_a_new_copy_also_if_the_log_has_grown_past_it() -> Result
 async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_deletes_none_of_its_backups() -> Result<()>
 {
     let mut cluster = Cluster::start().await?;
-    let backups = cluster.folder().join("backups");
+    let backups = cluster.directory().join("backups");
     let backup = ["backup", &backups.to_string_lossy(), "--keep", "1"];
     cluster.run_bazaar("backup", &backup).await?;
     REPLICAS.into_iter().try_for_each(|id| cluster.wipe(id))?;
@@ -83,7 +83,7 @@ async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_dele
     cluster.wait_status("has run here").await?;
 
     cluster.kill(Name::Catalog);
-    empty_folder(&cluster.data(Name::Catalog))?;
+    empty_directory(&cluster.data(Name::Catalog))?;
     cluster.restart(Name::Catalog).await?;
     cluster.restart(Name::Frontend(1)).await?;
     buy(&cluster, "S1", 1).await?;
@@ -106,7 +106,7 @@ async fn a_change_of_the_members_that_has_succeeded_succeeds_again() -> Result<(
 #[tokio::test]
 async fn the_directories_from_before_a_restore_do_not_come_back_unnoticed() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let backup = cluster.folder().join("orders.backup");
+    let backup = cluster.directory().join("orders.backup");
     cluster.run_bazaar("backup", &["backup", &backup.to_string_lossy()]).await?;
     for name in REPLICAS.map(Name::Replica) {
         cluster.kill(name);

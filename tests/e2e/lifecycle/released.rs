@@ -17,7 +17,7 @@ async fn the_data_directories_and_backups_of_all_releases_can_be_used() -> Resul
     let reserve = || async { TcpListener::bind("127.46.0.1:28079").ok() };
     let _reservation = wait_until("no other checkout runs this test", reserve).await?;
     let mut check = Command::new(project().join("scripts/build/freeze"));
-    check.arg("--check").arg(binary("bazaar").parent().context("the program is in no folder")?);
+    check.arg("--check").arg(binary("bazaar").parent().context("the program is in no directory")?);
     let done = run(check)?;
     ensure!(done.status.success() && done.out.contains(": ok"), "{}{}", done.out, done.err);
     Ok(())

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::wait_success, wait_until};
 use serde_json::{Value, json};
 
-/// The folder with the programs of the earlier version.
+/// The directory with the programs of the earlier version.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
 /// More requests than a test can send. SIGTERM ends the workload, which then still checks its orders.
 const ENDLESS: &str = "100000000";
@@ -36,7 +36,7 @@ async fn start_previous() -> Result<Cluster> {
 
 async fn upgrade(order: [Name; 5]) -> Result<()> {
     let mut cluster = start_previous().await?;
-    let records = cluster.folder().join("acknowledged");
+    let records = cluster.directory().join("acknowledged");
     let arguments = ["workload", "--requests", ENDLESS, "--clients", "4", "--prob", "0.5", "--records"];
     let clients = cluster.start_bazaar("workload", &[&arguments[..], &[&records.to_string_lossy()]].concat())?;
     cluster.programs = None;

@@ -119,8 +119,8 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn a_manager_counts_and_closes_a_stock_and_a_hold_is_changed() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let lines = [json!({ "name": "S1", "type": "buy", "quantity": 8 })];
     post(&cluster, "keeper", "/baskets", json!({ "lines": lines, "hold_seconds": 600 })).await?;
     let fixture = Fixture::open(cluster).await?;
@@ -164,8 +164,8 @@ async fn a_manager_counts_and_closes_a_stock_and_a_hold_is_changed() -> Result<(
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &(tokens_file(&folder)? + "anonymous_reads = true\n")).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &(tokens_file(&directory)? + "anonymous_reads = true\n")).await?;
     for (token, account, quantity) in [("till", "bob", 7_777), ("till", "alice", 2), ("alice", "alice", 3)] {
         let mut line = json!({ "name": "S1", "type": "buy", "quantity": quantity });
         post(&cluster, token, "/baskets", json!({ "lines": [line], "account": account, "hold_seconds": 600 })).await?;

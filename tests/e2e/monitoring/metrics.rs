@@ -88,9 +88,9 @@ fn metric_names_follow_prometheus_conventions() {
     }
 }
 
-/// All files below a folder, without hidden files, `target` and `data`.
-fn files(folder: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// All files below a directory, without hidden files, `target` and `data`.
+fn files(directory: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with('.') || name == "target" || name == "data" {

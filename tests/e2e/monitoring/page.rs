@@ -34,7 +34,7 @@ const PARTS: [&str; 6] = [
 
 /// A cluster, and a browser that shows its dashboard.
 pub(super) struct Fixture {
-    // Dropped before the cluster, whose folder contains its files.
+    // Dropped before the cluster, whose directory contains its files.
     pub(super) browser: Browser,
     pub(super) cluster: Cluster,
 }
@@ -45,7 +45,7 @@ impl Fixture {
     }
 
     pub(super) async fn open(cluster: Cluster) -> Result<Self> {
-        let browser = Browser::open(cluster.folder()).await?;
+        let browser = Browser::open(cluster.directory()).await?;
         browser.set_appearance(WIDE, "light").await?;
         browser.go(&format!("{}/ui#/market", cluster.url())).await?;
         Ok(Self { cluster, browser })
@@ -259,8 +259,8 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn the_page_shows_what_the_token_permits() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let fixture = Fixture::open(cluster).await?;
     let page = &fixture.browser;
     let sign_in = async |token: &str| {
@@ -303,8 +303,8 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
         window.fetch = real;
         return new Response('{}', { status: 502 });
     } })(window.fetch)";
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let mut fixture = Fixture::open(cluster).await?;
     let page = &fixture.browser;
     let url = format!("{}/ui#/market", fixture.cluster.url());
@@ -364,8 +364,8 @@ impl Playground {
             prepared = prepared.with_product_timeouts()?;
         }
         let local = Local { prepared };
-        fs::copy(project().join("config/stocks.toml"), local.prepared.folder().join("stocks.toml"))?;
-        let page = Browser::open(local.prepared.folder()).await?;
+        fs::copy(project().join("config/stocks.toml"), local.prepared.directory().join("stocks.toml"))?;
+        let page = Browser::open(local.prepared.directory()).await?;
         let started = local.succeeds(&["start"])?;
         let url = started.lines().find_map(|line| line.trim().strip_prefix("dashboard:")).context("no dashboard")?;
         page.set_appearance(WIDE, "light").await?;

@@ -199,11 +199,11 @@ impl Settings {
         self.tls || !self.tokens
     }
 
-    /// The tokens are written to `folder`.
-    fn prepare(self, folder: &TempDir) -> Result<Cluster> {
+    /// The tokens are written to `directory`.
+    fn prepare(self, directory: &TempDir) -> Result<Cluster> {
         let mut config = format!("insecure = {}\n", self.insecure);
         if self.tokens {
-            config += &format!("{}anonymous_reads = {}\n", tokens_file(folder)?, self.anonymous_reads);
+            config += &format!("{}anonymous_reads = {}\n", tokens_file(directory)?, self.anonymous_reads);
         }
         let mut cluster = Cluster::prepare(&config)?;
         if self.tls {
@@ -232,10 +232,10 @@ impl Settings {
 }
 
 /// Starts a cluster with all routes: with the dashboard's buttons, and with a replica that waits to join.
-async fn start(settings: Settings, folder: &TempDir) -> Result<Cluster> {
-    let mut cluster = settings.prepare(folder)?;
-    fs::write(folder.path().join("playground-token"), PLAYGROUND_TOKEN)?;
-    let playground = format!("BAZAAR_PLAYGROUND={}", folder.path().display());
+async fn start(settings: Settings, directory: &TempDir) -> Result<Cluster> {
+    let mut cluster = settings.prepare(directory)?;
+    fs::write(directory.path().join("playground-token"), PLAYGROUND_TOKEN)?;
+    let playground = format!("BAZAAR_PLAYGROUND={}", directory.path().display());
     cluster.launch_all_with_env(&[&playground, "BAZAAR_PLAYGROUND_SCRIPT=false"]).await?;
     cluster.write_config(&[1, 2, 3, JOINING])?;
     cluster.launch(Name::Replica(JOINING), false)?;
@@ -267,9 +267,9 @@ fn connectors(cluster: &Cluster, settings: Settings) -> Result<Vec<(Certificate,
     Ok(all)
 }
 
-/// Adds what the first group of `path` matches in the source files of a folder.
-fn add_paths(folder: &Path, path: &Regex, paths: &mut BTreeSet<String>) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Adds what the first group of `path` matches in the source files of a directory.
+fn add_paths(directory: &Path, path: &Regex, paths: &mut BTreeSet<String>) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
         let file = entry?.path();
         if file.is_dir() {
             add_paths(&file, path, paths)?;
@@ -422,8 +422,8 @@ impl Table {
 }
 
 async fn check_table(settings: Settings, is_complete: bool) -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = start(settings, &folder).await?;
+    let directory = TempDir::new()?;
+    let cluster = start(settings, &directory).await?;
     let connectors = connectors(&cluster, settings)?;
     let mut table = Table { settings, connectors, is_complete, routes: 0, counts: BTreeMap::new(), wrong: Vec::new() };
     let processes: [(Name, &str, &[&[Rule]]); 4] = [
@@ -475,12 +475,12 @@ async fn every_route_serves_only_its_callers_in_every_configuration() -> Result<
 
 #[test]
 fn every_program_refuses_tokens_without_tls() -> Result<()> {
-    let folder = TempDir::new()?;
-    tokens_file(&folder)?;
+    let directory = TempDir::new()?;
+    tokens_file(&directory)?;
     for settings in Settings::all() {
-        let cluster = settings.prepare(&folder)?;
+        let cluster = settings.prepare(&directory)?;
         for name in [Name::Frontend(1), Name::Catalog, Name::Replica(1)] {
-            for variable in [None, Some(("BAZAAR_TOKENS", folder.path().join("tokens.toml")))] {
+            for variable in [None, Some(("BAZAAR_TOKENS", directory.path().join("tokens.toml")))] {
                 let settings = Settings { tokens: settings.tokens || variable.is_some(), ..settings };
                 let (program, arguments) = cluster.arguments(name, false);
                 let output = Command::new(binary(program)).args(arguments).arg("--check").envs(variable).output()?;

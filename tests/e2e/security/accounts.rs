@@ -21,9 +21,9 @@ use crate::api::{
 };
 
 async fn start() -> Result<(Cluster, TempDir)> {
-    let folder = TempDir::new()?;
-    let config = tokens_file(&folder)? + "anonymous_reads = true\n";
-    Ok((Cluster::start_with_tls(1, &config).await?, folder))
+    let directory = TempDir::new()?;
+    let config = tokens_file(&directory)? + "anonymous_reads = true\n";
+    Ok((Cluster::start_with_tls(1, &config).await?, directory))
 }
 
 fn hold(account: Option<&str>) -> Value {
@@ -58,7 +58,7 @@ async fn is_refused(request: RequestBuilder, status: u16, reason: &str) -> Resul
 
 #[tokio::test]
 async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()> {
-    let (cluster, _folder) = &start().await?;
+    let (cluster, _directory) = &start().await?;
     for account in ["alice", "bob"] {
         data(post(cluster, "/baskets").bearer_auth("till").json(&hold(Some(account)))).await?;
     }
@@ -94,7 +94,7 @@ async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()
 
 #[tokio::test]
 async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()> {
-    let (cluster, _folder) = &start().await?;
+    let (cluster, _directory) = &start().await?;
     let accounts = [Some("bob"), Some("alice"), None];
     for account in accounts {
         data(post(cluster, "/orders").bearer_auth("till").json(&trade(account))).await?;
@@ -148,7 +148,7 @@ async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()>
 
 #[tokio::test]
 async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
-    let (cluster, folder) = &start().await?;
+    let (cluster, directory) = &start().await?;
     let change = |path, key| keyed(cluster, path, key).bearer_auth("alice");
     let read = |path: &str| get(cluster, path).bearer_auth("alice");
     data(change("/baskets", "hold").json(&hold(None))).await?;
@@ -158,7 +158,7 @@ async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
     }
     let stream = read("/orders/stream").timeout(WAIT_MAX).send().await?.error_for_status()?;
 
-    let file = folder.path().join("tokens.toml");
+    let file = directory.path().join("tokens.toml");
     fs::write(&file, fs::read_to_string(&file)?.replace("account = \"alice\"", "account = \"bob\""))?;
     cluster.signal(Name::Frontend(1), "HUP")?;
     let rebound = json!({"name": "alice", "scopes": ["read", "trade"], "account": "bob"});
@@ -178,7 +178,7 @@ async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
 
 #[tokio::test]
 async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
-    let (cluster, _folder) = &start().await?;
+    let (cluster, _directory) = &start().await?;
     for token in ["alice", "till", "alice"] {
         data(post(cluster, "/baskets").bearer_auth(token).json(&hold(None))).await?;
     }
@@ -198,7 +198,7 @@ async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
 
 #[tokio::test]
 async fn a_stream_shows_a_token_only_its_own_keys() -> Result<()> {
-    let (cluster, _folder) = &start().await?;
+    let (cluster, _directory) = &start().await?;
     let mut stream = Followed::of(get(cluster, "/orders/stream?after=0").bearer_auth("till").timeout(WAIT_MAX)).await?;
     for (token, shown) in [("till", "cart-7"), ("shop", "hidden:2")] {
         data(keyed(cluster, "/orders", "cart-7").bearer_auth(token).json(&trade(None))).await?;

@@ -65,7 +65,7 @@ async fn a_cluster_with_tls_survives_a_failover_and_renewed_certificates() -> Re
     ensure!(status == 200, "{status} {body}");
     cluster.check(Some(&records)).await?;
     cluster.wait_status("Healthy").await?;
-    let backup = cluster.folder().join("orders.backup");
+    let backup = cluster.directory().join("orders.backup");
     cluster.run_bazaar("backup", &["backup", backup.to_str().context("the path is not UTF-8")?]).await?;
     Ok(())
 }
@@ -99,7 +99,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let without = bazaar_runtime::security::tls::http_client().build()?;
     check_reason(&format!("{:?}", without.get(format!("{}/stocks/S1", cluster.url())).send().await), "UnknownIssuer")?;
     let url = cluster.url();
-    // In a folder without a configuration that names the authority.
+    // In a directory without a configuration that names the authority.
     let mut query = Command::new(binary("bazaar"));
     let output = query.args(["query", "S1", "--url", &url]).current_dir(cluster.data(Name::Catalog)).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
@@ -109,8 +109,8 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
 
 #[tokio::test]
 async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result<()> {
-    let folder = TempDir::new()?;
-    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let directory = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&directory)?).await?;
     let leader = cluster.leader().await?;
     let successor = leader % 3 + 1;
     let transfer = async |token: &str| {

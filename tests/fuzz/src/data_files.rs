@@ -27,32 +27,32 @@ const REPLICA: u64 = 2;
 const GENERATIONS: [&str; 3] = ["generation-1", "generation-2", "generation-10"];
 
 thread_local! {
-    /// One folder for all runs, because creating it takes longer than everything else.
-    static FOLDER: TempDir = TempDir::new().expect("a temporary folder can be created");
+    /// One directory for all runs, because creating it takes longer than everything else.
+    static DIRECTORY: TempDir = TempDir::new().expect("a temporary directory can be created");
 }
 
 /// The first byte selects the file, the others are its content when the replica starts.
 pub(crate) fn data_files(bytes: &[u8]) -> bool {
     let Some((kind, content)) = selected(bytes, KINDS) else { return false };
-    let folder = FOLDER.with(|folder| folder.path().to_owned());
+    let directory = DIRECTORY.with(|directory| directory.path().to_owned());
     match kind {
-        0 => identity(&folder.join("identity"), content),
-        1 => marker(&folder.join("marker"), content),
-        _ => current(&folder.join("root"), content),
+        0 => identity(&directory.join("identity"), content),
+        1 => marker(&directory.join("marker"), content),
+        _ => current(&directory.join("root"), content),
     }
 }
 
-fn write(folder: &Path, file: &str, content: &[u8]) -> PathBuf {
-    fs::create_dir_all(folder).expect("a folder can be created");
-    let path = folder.join(file);
+fn write(directory: &Path, file: &str, content: &[u8]) -> PathBuf {
+    fs::create_dir_all(directory).expect("a directory can be created");
+    let path = directory.join(file);
     fs::write(&path, content).expect("a file can be written");
     path
 }
 
 /// An accepted identity changes only its number of starts. A rejected file is not changed.
-fn identity(folder: &Path, content: &[u8]) -> bool {
-    let file = write(folder, "identity.json", content);
-    let Ok(first) = Identity::establish(folder, REPLICA, None) else {
+fn identity(directory: &Path, content: &[u8]) -> bool {
+    let file = write(directory, "identity.json", content);
+    let Ok(first) = Identity::establish(directory, REPLICA, None) else {
         assert_eq!(fs::read(&file).expect("it was written"), content, "a rejected identity is not changed");
         return false;
     };
@@ -65,11 +65,11 @@ fn identity(folder: &Path, content: &[u8]) -> bool {
 }
 
 /// Only the exact kind and format are accepted.
-fn marker(folder: &Path, content: &[u8]) -> bool {
-    let file = write(folder, "BAZAAR", content);
-    let accepted = DataDir::open(folder, DATA_KIND, DATA_FORMAT).is_ok();
+fn marker(directory: &Path, content: &[u8]) -> bool {
+    let file = write(directory, "BAZAAR", content);
+    let accepted = DataDir::open(directory, DATA_KIND, DATA_FORMAT).is_ok();
     assert_eq!(accepted, content == format!("{DATA_KIND} format {DATA_FORMAT}\n").as_bytes());
-    assert_eq!(accepted, DataDir::open_stopped(folder, DATA_KIND, DATA_FORMAT).is_ok());
+    assert_eq!(accepted, DataDir::open_stopped(directory, DATA_KIND, DATA_FORMAT).is_ok());
     assert_eq!(fs::read(file).expect("it was written"), content, "the marker is not changed");
     accepted
 }
@@ -79,7 +79,7 @@ fn current(root: &Path, content: &[u8]) -> bool {
     let state = root.join("state");
     write(&state, "CURRENT", content);
     for generation in GENERATIONS {
-        fs::create_dir_all(state.join(generation)).expect("a folder can be created");
+        fs::create_dir_all(state.join(generation)).expect("a directory can be created");
     }
     let found = Generations::open(root).and_then(|generations| generations.current());
     let named = GENERATIONS.into_iter().find(|name| name.as_bytes() == content);

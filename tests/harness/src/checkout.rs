@@ -39,14 +39,14 @@ pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {
 
 /// A copy of the repository's configuration and scripts, with the built programs. Dropping it stops its clusters.
 pub struct Checkout {
-    folder: TempDir,
+    directory: TempDir,
     ports: Ports,
 }
 
 impl Checkout {
     pub fn new() -> Result<Self> {
-        let this = Self { folder: TempDir::new()?, ports: Ports::take()? };
-        let path = |name: &str| this.folder.path().join(name);
+        let this = Self { directory: TempDir::new()?, ports: Ports::take()? };
+        let path = |name: &str| this.directory.path().join(name);
         ["config", "scripts", "target"].into_iter().try_for_each(|name| fs::create_dir(path(name)))?;
         for file in ["config/cluster.toml", "config/stocks.toml"] {
             fs::write(path(file), this.with_own_ports(&fs::read_to_string(project().join(file))?)?)?;
@@ -54,7 +54,7 @@ impl Checkout {
         let timeouts = PATIENT_TIMEOUTS.map(|(setting, millis)| format!("{setting} = {millis}\n")).concat();
         let config = fs::read_to_string(path("config/cluster.toml"))?;
         fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
-        symlink(binary("bazaar").parent().context("the program is in no folder")?, path("target/release"))?;
+        symlink(binary("bazaar").parent().context("the program is in no directory")?, path("target/release"))?;
         symlink(project().join("scripts/cluster"), path("scripts/cluster"))?;
         // The programs are built already.
         let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
@@ -83,8 +83,8 @@ impl Checkout {
         let mut shell = Command::new("bash");
         // A test must not start the tests again.
         let commands = format!("scripts/test() {{ :; }}\n{}", self.with_own_ports(commands)?);
-        shell.args(["-euxo", "pipefail", "-c", &commands]).current_dir(self.folder.path());
-        shell.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", self.folder.path());
+        shell.args(["-euxo", "pipefail", "-c", &commands]).current_dir(self.directory.path());
+        shell.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", self.directory.path());
         // In place of a reader who presses Enter.
         shell.env("BAZAAR_TOUR_YES", "true");
         let done = run(shell)?;

@@ -18,7 +18,7 @@ const FINISH_MAX: Duration = Duration::from_secs(300);
 /// A command whose output is captured. Dropping it kills the process.
 pub struct Running {
     pub child: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Running {
@@ -27,14 +27,14 @@ impl Running {
     }
 
     pub fn start_with(command: &mut Command, stdin: Stdio) -> Result<Self> {
-        let folder = TempDir::new()?;
-        let file = |name: &str| File::create(folder.path().join(name));
+        let directory = TempDir::new()?;
+        let file = |name: &str| File::create(directory.path().join(name));
         let child = command.stdin(stdin).stdout(file("out")?).stderr(file("err")?).spawn()?;
-        Ok(Self { child, folder })
+        Ok(Self { child, directory })
     }
 
     pub fn output(&self, name: &str) -> String {
-        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
+        fs::read_to_string(self.directory.path().join(name)).unwrap_or_default()
     }
 
     pub fn finish(mut self) -> Result<Finished> {

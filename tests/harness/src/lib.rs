@@ -1,4 +1,4 @@
-//! Runs real clusters in temporary folders, for `tests/smoke`, `tests/e2e`, chaos and the benchmarks.
+//! Runs real clusters in temporary directories, for `tests/smoke`, `tests/e2e`, chaos and the benchmarks.
 //!
 //! Begin reading at [`cluster`], which starts the replicas, the catalog and the frontends as child processes. Many
 //! clusters can run at once, because [`ports`] gives each its own ports.
@@ -26,7 +26,7 @@ use std::path::Path;
 pub use bazaar_test_support::{openapi, wait, wait_until};
 pub use cluster::{Cluster, Name};
 
-/// The root folder of the repository.
+/// The root directory of the repository.
 pub fn project() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }

@@ -25,7 +25,7 @@ use crate::{
 
 /// What tests start.
 const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
-/// The scripts set this variable to the folder with the programs that they have just built. It saves a call of Cargo
+/// The scripts set this variable to the directory with the programs that they have just built. It saves a call of Cargo
 /// in each test process.
 const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 
@@ -35,24 +35,24 @@ const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 /// # Panics
 /// If the build fails.
 pub fn binary(name: &str) -> PathBuf {
-    static FOLDER: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
+    static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
         let own = env::current_exe()?;
-        let folder = own.parent().context("a program lies in a folder")?;
+        let directory = own.parent().context("a program lies in a directory")?;
         // Tools such as chaos are next to the programs, and their scripts have built both.
-        if folder.join(PROGRAMS[0]).exists() {
-            return Ok(folder.into());
+        if directory.join(PROGRAMS[0]).exists() {
+            return Ok(directory.into());
         }
         if let Some(built) = env::var_os(BUILT_PROGRAMS) {
             return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
-        // The place of the running program does not tell the profile: examples in doc comments are in a temporary folder.
-        let build = Path::new(env!("OUT_DIR")).ancestors().find(|folder| folder.ends_with("build"));
-        let programs = build.and_then(Path::parent).context("OUT_DIR is not below a folder 'build'")?;
+        // The place of the running program does not tell the profile: examples in doc comments are in a temporary directory.
+        let build = Path::new(env!("OUT_DIR")).ancestors().find(|directory| directory.ends_with("build"));
+        let programs = build.and_then(Path::parent).context("OUT_DIR is not below a directory 'build'")?;
         build_programs(programs)?;
         Ok(programs.into())
     });
-    FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
+    DIRECTORY.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
 }
 
 /// The programs inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real cluster.
@@ -63,17 +63,17 @@ fn refuse_settings() -> Result<()> {
     }
 }
 
-/// Builds the programs into a folder such as `target/debug`. For a test, Cargo builds only the programs of the test's
+/// Builds the programs into a directory such as `target/debug`. For a test, Cargo builds only the programs of the test's
 /// own package, so without this the test would run old programs or find none.
-fn build_programs(folder: &Path) -> Result<()> {
-    let name = folder.file_name().context("the folder has no name")?;
+fn build_programs(directory: &Path) -> Result<()> {
+    let name = directory.file_name().context("the directory has no name")?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo
         .current_dir(project())
         .args(["build", "--locked", "--workspace"])
         .args(PROGRAMS.map(|name| format!("--bin={name}")));
     cargo.arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
-    cargo.arg("--target-dir").arg(folder.parent().context("the folder has no parent")?);
+    cargo.arg("--target-dir").arg(directory.parent().context("the directory has no parent")?);
     // Cargo has set these for the test. Some build scripts watch them, so their crates would be compiled again.
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
@@ -87,7 +87,7 @@ fn build_programs(folder: &Path) -> Result<()> {
 
 /// Looks a program up in `PATH`.
 pub fn program(name: &str) -> Option<PathBuf> {
-    env::split_paths(&env::var_os("PATH")?).map(|folder| folder.join(name)).find(|file| file.is_file())
+    env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|file| file.is_file())
 }
 
 /// Sends a signal by its name without `SIG`, such as `TERM`. After `STOP`, waits until the process stands still.

@@ -20,7 +20,7 @@ pub struct Workload {
 impl Workload {
     /// Starts the clients and waits until they trade.
     pub async fn start(cluster: &Cluster) -> Result<Self> {
-        let records = cluster.folder().join("acknowledged");
+        let records = cluster.directory().join("acknowledged");
         let path = records.to_str().context("the path is not UTF-8")?;
         let arguments =
             ["workload", "--requests", ENDLESS, "--deadline-s=3600", "--clients=8", "--prob=0.5", "--records", path];

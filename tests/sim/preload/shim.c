@@ -1,8 +1,8 @@
 /* Preloaded into a process (LD_PRELOAD) to inject disk and clock faults.
  *
- * SHIM_DATA is the folder whose files are watched. SHIM_FOLDER has the control files:
- *   synced     Written here: a line "FILE LENGTH" for every successful sync of a file, and "FILE folder FILE/NAME/..." for
- *              every successful sync of a folder. FILE is the inode and the creation time in nanoseconds, since new files
+ * SHIM_DATA is the directory whose files are watched. SHIM_DIRECTORY has the control files:
+ *   synced     Written here: a line "FILE LENGTH" for every successful sync of a file, and "FILE directory FILE/NAME/..." for
+ *              every successful sync of a directory. FILE is the inode and the creation time in nanoseconds, since new files
  *              often reuse the inode of a removed one. A power failure may remove everything that is not listed.
  *   fail       While it exists, every sync fails with EIO and adds a line "FILE failed". Like Linux, the test then treats
  *              the data as lost: a later sync does not write it.
@@ -33,14 +33,14 @@ typedef int thread_function(pthread_t *, const pthread_attr_t *, void *(*)(void 
 
 static sync_function *real_fsync, *real_fdatasync;
 static clock_function *real_clock_gettime;
-static const char *data, *folder;
+static const char *data, *directory;
 static volatile int64_t *wall_clock;
 static int synced = -1;
 
 static int control_file(const char *name, int flags) {
     char path[4096];
-    if (!folder) return -1;
-    snprintf(path, sizeof path, "%s/%s", folder, name);
+    if (!directory) return -1;
+    snprintf(path, sizeof path, "%s/%s", directory, name);
     return open(path, flags | O_CLOEXEC, 0600);
 }
 
@@ -55,7 +55,7 @@ __attribute__((constructor)) static void begin(void) {
     real_fdatasync = (sync_function *)dlsym(RTLD_NEXT, "fdatasync");
     real_clock_gettime = (clock_function *)dlsym(RTLD_NEXT, "clock_gettime");
     data = setting("SHIM_DATA");
-    folder = setting("SHIM_FOLDER");
+    directory = setting("SHIM_DIRECTORY");
     synced = control_file("synced", O_WRONLY | O_APPEND | O_CREAT);
     int file = control_file("clock", O_RDWR);
     if (file < 0) return;
@@ -104,14 +104,14 @@ static void record(const char *line, int length) {
     if (synced >= 0 && write(synced, line, length) != length) abort();
 }
 
-/* Writes the line for a folder. Returns its length, or -1 if the folder cannot be read or the line is too long. */
-static int folder_line(int file, const char *self, char *line, int room) {
+/* Writes the line for a directory. Returns its length, or -1 if the directory cannot be read or the line is too long. */
+static int directory_line(int file, const char *self, char *line, int room) {
     char path[64], entry_is[64];
     struct dirent *entry;
     snprintf(path, sizeof path, "/proc/self/fd/%d", file);
     DIR *entries = opendir(path);
     if (!entries) return -1;
-    int length = snprintf(line, room, "%s folder ", self);
+    int length = snprintf(line, room, "%s directory ", self);
     while (length < room && (entry = readdir(entries))) {
         if (!strcmp(entry->d_name, ".") || !strcmp(entry->d_name, "..")) continue;
         /* The entry may have been removed meanwhile. */
@@ -138,7 +138,7 @@ static int watched_sync(int file, sync_function *real) {
         return -1;
     }
     if (known && S_ISDIR(before.st_mode))
-        length = folder_line(file, self, line, sizeof line);
+        length = directory_line(file, self, line, sizeof line);
     else if (known)
         length = snprintf(line, sizeof line, "%s %jd\n", self, (intmax_t)before.st_size);
     int result = real(file);

@@ -60,7 +60,7 @@ static bool is_in_data_directory(int file) {
     const char *data = getenv("SHIM_DATA");
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     if (!data || readlink(link, path, sizeof path - 1) <= 0) return false;
-    /* The text log "replica-1.log" is beside the folder "replica-1", and must not lose the message of a panic. */
+    /* The text log "replica-1.log" is beside the directory "replica-1", and must not lose the message of a panic. */
     return strncmp(path, data, strlen(data)) == 0 && path[strlen(data)] == '/';
 }
 

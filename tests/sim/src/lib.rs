@@ -26,7 +26,7 @@ use self::kernel::{
     call::{Host, Program},
 };
 
-/// The driver's account of a run, in its folder.
+/// The driver's account of a run, in its directory.
 const STORY: &str = "story.log";
 /// What the driver starts.
 const BINARIES: [&str; 4] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft"];
@@ -44,7 +44,7 @@ pub struct Run {
     pub trace: String,
     pub simulated: Duration,
     /// The logs and data of all processes.
-    pub folder: TempDir,
+    pub directory: TempDir,
 }
 
 /// Runs one seed. `simulator` is the program `bazaar-sim`.
@@ -52,7 +52,7 @@ pub struct Run {
 /// # Errors
 /// If the simulation itself fails. A broken rule is in [`Run::verdict`].
 pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
-    let folder = create_run_directory(simulator)?;
+    let directory = create_run_directory(simulator)?;
     let driver = Program {
         host: Host::DRIVER,
         path: simulator.to_owned(),
@@ -62,18 +62,18 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         restart_reasons: Vec::new(),
     };
     let binaries = BINARIES.map(|name| options.programs.join(name));
-    let ended = Kernel::run(options.seed, folder.path(), &driver, &binaries);
-    let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();
-    // Advice names the configuration, whose folder is the only thing that differs between two runs of a seed.
-    let story = story.replace(&*folder.path().to_string_lossy(), ".");
+    let ended = Kernel::run(options.seed, directory.path(), &driver, &binaries);
+    let story = fs::read_to_string(directory.path().join(STORY)).unwrap_or_default();
+    // Advice names the configuration, whose directory is the only thing that differs between two runs of a seed.
+    let story = story.replace(&*directory.path().to_string_lossy(), ".");
     let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
     let ended = ended.with_context(failed)?;
-    let verdict = fs::read(folder.path().join(driver::VERDICT)).with_context(failed)?;
+    let verdict = fs::read(directory.path().join(driver::VERDICT)).with_context(failed)?;
     let mut verdict: Result<Summary, String> = serde_json::from_slice(&verdict)?;
     if let Ok(summary) = &mut verdict {
         summary.counts.insert("partial writes".into(), ended.partial_writes);
     }
-    Ok(Run { verdict, story, trace: ended.trace, simulated: ended.simulated, folder })
+    Ok(Run { verdict, story, trace: ended.trace, simulated: ended.simulated, directory })
 }
 
 /// Creates the directory for the data and the preloaded libraries of one run.

@@ -49,7 +49,7 @@ struct Args {
     /// Go on after a seed has failed.
     #[arg(long)]
     keep_going: bool,
-    /// The folder with the four programs [default: that of this program].
+    /// The directory with the four programs [default: that of this program].
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// The bug to turn on, in programs that scripts/check/mutants has built.
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
 
 fn simulate(args: &Args) -> Result<()> {
     let simulator = env::current_exe()?;
-    let programs = args.programs.as_deref().or(simulator.parent()).context("no folder with programs")?;
+    let programs = args.programs.as_deref().or(simulator.parent()).context("no directory with programs")?;
     let programs = programs.canonicalize().with_context(|| format!("cannot find {}", programs.display()))?;
     let options = Options { seed: 0, faults: args.faults.clone(), programs, mutant: args.mutant.clone() };
     if let Some(seed) = args.seed {
@@ -124,14 +124,14 @@ fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Tot
     totals.failed += 1;
     let mut command = format!("scripts/check/simulate --seed {}", options.seed);
     command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
-    command.extend(args.programs.iter().map(|folder| format!(" --programs {}", folder.display())));
+    command.extend(args.programs.iter().map(|directory| format!(" --programs {}", directory.display())));
     command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));
     print_line(format_args!("{failure}\n  repeat it with: {command}"));
 }
 
-fn show(Run { verdict, story, trace, simulated, folder }: Run) -> Result<()> {
+fn show(Run { verdict, story, trace, simulated, directory }: Run) -> Result<()> {
     print_line(story.trim_end());
-    print_line(format_args!("trace {trace} of {simulated:.1?}; logs and data are in {}", folder.keep().display()));
+    print_line(format_args!("trace {trace} of {simulated:.1?}; logs and data are in {}", directory.keep().display()));
     match verdict {
         Ok(summary) => print_line(summary),
         Err(violation) => {

@@ -21,8 +21,8 @@ const CRATES: [&str; 8] = [
     "order-raft",
 ];
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let files = paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] });
     files.filter(|path| path.extension() == Some("rs".as_ref())).collect()
 }
@@ -64,7 +64,7 @@ fn imports(src: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports =
         BTreeMap::from([("lib".to_owned(), BTreeSet::from_iter(in_root.iter().map(|path| path[0].clone())))]);
     for file in files(src) {
-        assert!(!file.with_extension("").is_dir(), "move {} into its folder, as mod.rs", file.display());
+        assert!(!file.with_extension("").is_dir(), "move {} into its directory, as mod.rs", file.display());
         let relative = file.strip_prefix(src).unwrap().with_extension("");
         let module: Vec<&str> = relative.to_str().unwrap().split('/').filter(|name| *name != "mod").collect();
         if module.iter().any(|name| name.starts_with("test")) {
@@ -121,7 +121,7 @@ fn a_test_is_skipped_only_for_a_declared_need() {
     for unplanned in ["ignore", r#"ignore = "flaky""#, r#"cfg_attr(feature = "root", ignore = "flaky")"#] {
         assert_eq!(unplanned_skips(&format!("#[{unplanned}]")).len(), 1, "this check overlooks {unplanned}");
     }
-    for file in CRATES.into_iter().chain(["tests"]).flat_map(|folder| files(&project().join(folder))) {
+    for file in CRATES.into_iter().chain(["tests"]).flat_map(|directory| files(&project().join(directory))) {
         let skips = unplanned_skips(&fs::read_to_string(&file).unwrap());
         assert!(skips.is_empty(), "{} has {skips:?}; declare what the test needs, see tests/README.md", file.display());
     }

@@ -5,22 +5,22 @@ use std::{fs, path::Path};
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
-/// Writes `authority.pem` into `folder`, and `NAME.pem` and `NAME.key` for each process, such as `replica-1`.
+/// Writes `authority.pem` into `directory`, and `NAME.pem` and `NAME.key` for each process, such as `replica-1`.
 ///
 /// # Errors
 /// If a file cannot be written.
-pub fn write(folder: &Path, processes: impl IntoIterator<Item: ToString>) -> Result<()> {
+pub fn write(directory: &Path, processes: impl IntoIterator<Item: ToString>) -> Result<()> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    fs::write(folder.join("authority.pem"), params.self_signed(&key)?.pem())?;
+    fs::write(directory.join("authority.pem"), params.self_signed(&key)?.pem())?;
     let issuer = Issuer::new(params, key);
     for process in processes {
         let (name, key) = (process.to_string(), KeyPair::generate()?);
         let mut params = CertificateParams::new([format!("{name}.bazaar.internal"), "127.0.0.1".to_owned()])?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        fs::write(folder.join(format!("{name}.pem")), params.signed_by(&key, &issuer)?.pem())?;
-        fs::write(folder.join(format!("{name}.key")), key.serialize_pem())?;
+        fs::write(directory.join(format!("{name}.pem")), params.signed_by(&key, &issuer)?.pem())?;
+        fs::write(directory.join(format!("{name}.key")), key.serialize_pem())?;
     }
     Ok(())
 }

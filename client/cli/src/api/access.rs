@@ -1,7 +1,7 @@
 //! Finds the certificates and the token with which a command connects to the processes of a cluster.
 //!
 //! Flags take precedence over the configuration. Without flags, the certificates come from `[tls]` in `cluster.toml`,
-//! and the token comes from the operator's bundle, the folder that `bazaar setup` writes for the operator.
+//! and the token comes from the operator's bundle, the directory that `bazaar setup` writes for the operator.
 
 use std::path::Path;
 
@@ -113,8 +113,8 @@ impl AccessArgs {
 pub(crate) fn config_of_servers(path: &Path) -> Option<ClusterConfig> {
     let text = std::fs::read_to_string(path).ok()?;
     let mut config = ClusterConfig::parse(&text).ok()?;
-    let folder = path.parent().unwrap_or(Path::new("."));
-    SecurityArgs::from_environment().ok()?.apply(&mut config, |file| folder.join(file)).ok()?;
+    let directory = path.parent().unwrap_or(Path::new("."));
+    SecurityArgs::from_environment().ok()?.apply(&mut config, |file| directory.join(file)).ok()?;
     Some(config)
 }
 

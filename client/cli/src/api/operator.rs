@@ -1,6 +1,6 @@
 //! Reads `operator.toml`, the settings that only the operator has.
 //!
-//! `bazaar setup` writes a folder of files, called a bundle, for each host and one for the operator. Only the
+//! `bazaar setup` writes a directory of files, called a bundle, for each host and one for the operator. Only the
 //! operator's bundle has this file, because it contains a secret token.
 
 use std::{collections::BTreeMap, path::Path};
@@ -10,7 +10,7 @@ use bazaar_protocol::config::parse_toml;
 use bazaar_runtime::process::start::read_config_file;
 use serde::Deserialize;
 
-/// The name of the file, in the folder of `cluster.toml`.
+/// The name of the file, in the directory of `cluster.toml`.
 pub const OPERATOR_FILE: &str = "operator.toml";
 
 /// The content of `operator.toml`. If that file exists, `bazaar setup` has made the cluster, and so commands can assume
@@ -30,7 +30,7 @@ pub struct OperatorConfig {
 }
 
 impl OperatorConfig {
-    /// Reads the `operator.toml` that is in the same folder as `config`. Returns `None` if there is none, and fails if
+    /// Reads the `operator.toml` that is in the same directory as `config`. Returns `None` if there is none, and fails if
     /// it is invalid.
     pub fn beside(config: &Path) -> Result<Option<Self>> {
         let path = config.with_file_name(OPERATOR_FILE);

@@ -406,12 +406,12 @@ mod tests {
 
     #[test]
     fn every_command_has_a_page_with_a_synopsis_and_examples() {
-        let folder = tempfile::tempdir().unwrap();
-        let names = manual::write_pages(&manual::built(tree()), folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let names = manual::write_pages(&manual::built(tree()), directory.path()).unwrap();
         assert_eq!(names.len(), all().iter().filter(|(path, _)| path != "bazaar trade").count());
         assert!(names.iter().any(|name| name == "bazaar-members-add.1"), "{names:?}");
         for name in names {
-            let text = std::fs::read_to_string(folder.path().join(&name)).unwrap();
+            let text = std::fs::read_to_string(directory.path().join(&name)).unwrap();
             assert!(text.contains(".SH SYNOPSIS") && text.contains("Examples:"), "{name}: {text}");
         }
     }

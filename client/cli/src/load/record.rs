@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn an_incomplete_last_line_is_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("records");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("records");
         let file = RecordFile::open(&path).unwrap();
         file.append(&record(2), Some("c".into())).unwrap();
         file.append(&record(1), Some("c".into())).unwrap();
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn records_of_a_replaced_cluster_are_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("records");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("records");
         let lines = [(Some("c"), 1, 12), (None, 2, 13), (Some("restored-1"), 2, 99)];
         for (cluster, number, stock_version) in lines {
             let file = RecordFile::open(&path).unwrap();
@@ -205,8 +205,8 @@ mod tests {
 
     #[test]
     fn records_without_a_cluster_id_belong_to_the_same_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("records");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("records");
         for (cluster, number) in [(None, 1), (Some("c"), 2), (None, 3), (Some("c"), 4)] {
             RecordFile::open(&path).unwrap().append(&record(number), cluster.map(Into::into)).unwrap();
         }

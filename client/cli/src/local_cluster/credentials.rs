@@ -4,7 +4,7 @@ use std::{ffi::OsString, fs, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::Folder;
+use super::ClusterDirectory;
 use crate::{api::access::AccessArgs, output::advice::path_word};
 
 /// The file with the token itself.
@@ -14,15 +14,15 @@ pub(crate) const TOKENS_FILE: &str = "tokens.toml";
 /// The shell script that sets the environment variables through which `bazaar` finds these credentials.
 pub(crate) const VARIABLES_FILE: &str = "env";
 
-/// The folder with the certificates and the token of a secure local cluster.
+/// The directory with the certificates and the token of a secure local cluster.
 #[derive(Debug)]
 pub(crate) struct Credentials(PathBuf);
 
 impl Credentials {
     /// Finds the credentials in a cluster's data directory. Returns `None` if the cluster was never started with
     /// `--secure`.
-    pub(crate) fn of(folder: &Folder) -> Option<Self> {
-        let path = folder.credentials();
+    pub(crate) fn of(directory: &ClusterDirectory) -> Option<Self> {
+        let path = directory.credentials();
         if path.exists() { Some(Self(path)) } else { None }
     }
 
@@ -31,7 +31,7 @@ impl Credentials {
         format!(". {}", path_word(&self.0.join(VARIABLES_FILE)))
     }
 
-    /// The path of the file `name` in the folder of the credentials, as text for a command line.
+    /// The path of the file `name` in the directory of the credentials, as text for a command line.
     fn file(&self, name: &str) -> String {
         self.0.join(name).to_string_lossy().into_owned()
     }

@@ -57,7 +57,7 @@ impl LocalCluster {
     pub(crate) async fn heal(&self) -> Result<Outcome> {
         let returned = self.isolated().await?;
         let at = election::now();
-        let running = self.folder.all_running()?;
+        let running = self.directory.all_running()?;
         let replicas = running.values().filter(|process| matches!(process.label.name, Name::Replica(_)));
         let messages = try_join_all(replicas.map(|process| self.heal_replica(process))).await?;
         let messages: Vec<String> = messages.into_iter().flatten().collect();

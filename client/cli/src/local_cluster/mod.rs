@@ -10,7 +10,7 @@
 //! - `servers` checks that a program can start, and launches it with a *label* in its environment. The label has the
 //!   process's name, its data directory and its configuration.
 //! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
-//! - `folder` manages the data directory, with its logs, pid files and lock.
+//! - `directory` manages the data directory, with its logs, pid files and lock.
 //! - `names` names the processes, their listeners and the actions, and `programs` runs the server programs.
 //! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
 //! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
@@ -33,8 +33,8 @@
 //! Begin reading at [`LocalCluster::act`].
 
 pub(crate) mod credentials;
+mod directory;
 pub mod fault_guard;
-mod folder;
 mod isolation;
 mod names;
 mod process;
@@ -60,7 +60,7 @@ use tokio::time::{Instant, sleep};
 use self::credentials::Credentials;
 pub use self::names::{Name, Target, Verb};
 pub(crate) use self::{
-    folder::Folder,
+    directory::ClusterDirectory,
     names::{FRONTENDS_MAX, Listener, TARGETS, processes},
     process::Running,
     servers::{Server, did_not_start},
@@ -95,7 +95,7 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 /// Selects a cluster on this machine.
 #[derive(Debug, Clone, Args)]
 pub struct LocalArgs {
-    /// Directory for the data and logs of all processes [default: 'data' beside the configuration file, or beside its folder
+    /// Directory for the data and logs of all processes [default: 'data' beside the configuration file, or beside its directory
     /// 'config'].
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
@@ -108,7 +108,7 @@ impl LocalArgs {
         context.must_be_local()?;
         let config = context.config_path();
         let data = self.data.clone().unwrap_or_else(|| implied_data(&config));
-        // Two configuration files in one folder imply the same data directory. Fail if the other file's cluster is
+        // Two configuration files in one directory imply the same data directory. Fail if the other file's cluster is
         // there.
         if self.data.is_none()
             && let Some(other) = config_of(&data).filter(|other| resolved(other) != resolved(&config))
@@ -121,13 +121,13 @@ impl LocalArgs {
             );
             bail!(CliError::new(Exit::Usage, why));
         }
-        Ok(LocalCluster { context: context.clone(), folder: Folder::at(&data) })
+        Ok(LocalCluster { context: context.clone(), directory: ClusterDirectory::at(&data) })
     }
 
     /// Returns the cluster that the flags select. Fails if it has never been started.
     pub fn open(&self, context: &Context) -> Result<LocalCluster> {
         let cluster = self.select(context)?;
-        if !cluster.folder.exists()? {
+        if !cluster.directory.exists()? {
             cluster.must_have_its_data()?;
             let data = cluster.data().display();
             let why = match running_data(context) {
@@ -164,28 +164,28 @@ pub struct Outcome {
 #[derive(Debug, Clone)]
 pub struct LocalCluster {
     pub(crate) context: Context,
-    pub(crate) folder: Folder,
+    pub(crate) directory: ClusterDirectory,
 }
 
 impl LocalCluster {
     /// Returns a copy of this cluster with its credentials loaded, so that it can send requests. This is a separate
     /// step because it needs a valid configuration, and sending a signal should work without one.
     pub(crate) fn connected(&self) -> Result<Self> {
-        let access = match Credentials::of(&self.folder) {
+        let access = match Credentials::of(&self.directory) {
             Some(credentials) => Some(credentials.access()?),
             // This cluster has no TLS. Ignore any credentials of another cluster in the shell, which would turn TLS on.
             None if tls_of(&self.context.config_path(), "operator").is_none() => Some(AccessArgs::default()),
             None => None,
         };
-        Ok(Self { context: self.context.connected(access)?, folder: self.folder.clone() })
+        Ok(Self { context: self.context.connected(access)?, directory: self.directory.clone() })
     }
 
     /// Fails if processes still run although their data directory was deleted or moved. A start would otherwise mix
     /// these processes with a new cluster.
     pub(crate) fn must_have_its_data(&self) -> Result<()> {
-        let mut left = self.folder.all_running()?;
+        let mut left = self.directory.all_running()?;
         left.retain(|name, process| {
-            process.label.data != self.folder.path || self.folder.last_pid(*name) != Some(process.pid)
+            process.label.data != self.directory.path || self.directory.last_pid(*name) != Some(process.pid)
         });
         if left.is_empty() {
             return Ok(());
@@ -201,12 +201,12 @@ impl LocalCluster {
 
     /// The data directory.
     pub fn data(&self) -> &Path {
-        &self.folder.path
+        &self.directory.path
     }
 
     /// Whether a process is running and not paused.
     pub fn runs(&self, name: Name) -> Result<bool> {
-        Ok(self.folder.running(name)?.is_some_and(|process| process.is_paused().is_ok_and(|paused| !paused)))
+        Ok(self.directory.running(name)?.is_some_and(|process| process.is_paused().is_ok_and(|paused| !paused)))
     }
 
     /// Returns a message for each of these replicas that is paused or stopped, with the command that brings it back.
@@ -215,7 +215,7 @@ impl LocalCluster {
         let mut paused = Vec::new();
         let mut stopped = Vec::new();
         for name in replicas.map(Name::Replica) {
-            match self.folder.running(name)? {
+            match self.directory.running(name)? {
                 None => {
                     let data = self.data().display();
                     stopped.push(format!(
@@ -265,13 +265,13 @@ impl LocalCluster {
         }
         if matches!(verb, Verb::Kill | Verb::Pause | Verb::Stop) {
             let name = self.resolve(target).await?;
-            self.folder.note_leader(name);
+            self.directory.note_leader(name);
             return Ok(name);
         }
         // The replicas that do not run, each with the verb that brings it back.
         let mut away = Vec::new();
         for name in self.context.cluster()?.replicas.iter().map(|replica| Name::Replica(replica.id)) {
-            match self.folder.running(name)? {
+            match self.directory.running(name)? {
                 None => away.push((name, Verb::Restart)),
                 Some(process) if process.is_paused()? => away.push((name, Verb::Resume)),
                 Some(_) => {}
@@ -279,7 +279,7 @@ impl LocalCluster {
         }
         // Prefer a former leader that this verb brings back, and among those the one that was taken down last.
         let former_leaders =
-            away.iter().filter_map(|&(name, undo)| Some((undo == verb, self.folder.left_as_leader(name)?, name)));
+            away.iter().filter_map(|&(name, undo)| Some((undo == verb, self.directory.left_as_leader(name)?, name)));
         if let Some((_, _, name)) = former_leaders.max() {
             return Ok(name);
         }
@@ -297,7 +297,7 @@ impl LocalCluster {
 
     /// Returns the id of the leader among this cluster's replicas. Waits up to [`LEADER_TIMEOUT`] for an election.
     pub(crate) async fn leader(&self) -> Result<ReplicaId> {
-        let running = self.folder.all_running()?;
+        let running = self.directory.all_running()?;
         let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while !replicas.is_empty() && Instant::now() < deadline {
@@ -333,7 +333,7 @@ impl LocalCluster {
 
     /// Clients for the replicas that are running and not paused.
     pub(crate) fn responsive_replicas(&self) -> Result<Vec<Replica>> {
-        let mut running = self.folder.all_running()?;
+        let mut running = self.directory.all_running()?;
         running.retain(|_, process| process.is_paused().is_ok_and(|is_paused| !is_paused));
         Ok(running.values().filter_map(|process| self.client_of(process)).collect())
     }
@@ -376,10 +376,10 @@ impl LocalCluster {
     /// has taken effect.
     pub async fn act(&self, verb: Verb, name: Name) -> Result<Outcome> {
         // A signal needs no lock, so that it also works while another command waits for the cluster to start.
-        let _lock = if verb == Verb::Stop { Some(self.folder.lock().await?) } else { None };
-        let process = self.folder.running(name)?;
+        let _lock = if verb == Verb::Stop { Some(self.directory.lock().await?) } else { None };
+        let process = self.directory.running(name)?;
         if process.is_none() {
-            must_be_configured(name, &self.context.cluster()?, self.folder.frontends())?;
+            must_be_configured(name, &self.context.cluster()?, self.directory.frontends())?;
         }
         let at = election::now();
         let mut has_returned = verb == Verb::Restart;
@@ -401,7 +401,7 @@ impl LocalCluster {
                 bail!("{name} is not running in {}; start it with: {restart}", self.data().display())
             }
             (Verb::Stop, Some(process)) => {
-                self.folder.stop(&process).await?;
+                self.directory.stop(&process).await?;
                 Ok(format!("stopped {name}"))
             }
             (Verb::Kill, Some(process)) => {
@@ -420,7 +420,7 @@ impl LocalCluster {
                 // Send SIGCONT even if the process seems to run: the SIGSTOP of an interrupted `pause` may not have
                 // taken effect yet.
                 process.resume().await?;
-                self.folder.forget_leader(name);
+                self.directory.forget_leader(name);
                 Ok(if has_returned {
                     format!("resumed {name} (pid {})", process.pid)
                 } else {
@@ -436,18 +436,18 @@ impl LocalCluster {
     /// the configuration does not stop a running process.
     async fn restart(&self, name: Name) -> Result<()> {
         let config = self.context.cluster()?;
-        must_be_configured(name, &config, self.folder.frontends())?;
-        let lock = self.folder.lock().await?;
+        must_be_configured(name, &config, self.directory.frontends())?;
+        let lock = self.directory.lock().await?;
         self.must_have_its_data()?;
         let server = self.check(&[name], &config).await?.remove(0);
-        server.must_have_ports(&self.folder)?;
-        let mut others = self.folder.all_running()?;
+        server.must_have_ports(&self.directory)?;
+        let mut others = self.directory.all_running()?;
         let process = others.remove(&name);
         others.values().try_for_each(|other| server.must_be_reachable_from(other))?;
         if let Some(process) = process {
-            self.folder.stop(&process).await?;
+            self.directory.stop(&process).await?;
         }
-        server.launch(&self.folder).await?;
+        server.launch(&self.directory).await?;
         drop(lock);
         self.wait_ready(&[name], &config).await
     }
@@ -457,7 +457,7 @@ impl LocalCluster {
     pub(crate) async fn check(&self, names: &[Name], config: &ClusterConfig) -> Result<Vec<Server>> {
         let file = self.context.config_path();
         if let Some(other) =
-            self.folder.all_running()?.values().find(|other| resolved(&other.label.config) != resolved(&file))
+            self.directory.all_running()?.values().find(|other| resolved(&other.label.config) != resolved(&file))
         {
             let why = format!(
                 "the cluster in {} runs with {}, not with {}; correct --config or --data, or stop that cluster first",
@@ -467,7 +467,7 @@ impl LocalCluster {
             );
             bail!(CliError::new(Exit::Usage, why));
         }
-        Server::check_all(names, config, &file, Some(&self.folder)).await
+        Server::check_all(names, config, &file, Some(&self.directory)).await
     }
 
     /// Waits until all these processes are ready. The caller must not hold the directory's lock, because a process may
@@ -482,7 +482,7 @@ impl LocalCluster {
             let Some((name, why)) = not_ready.first() else { return Ok(()) };
             if started.elapsed() >= READY_TIMEOUT {
                 let limit = READY_TIMEOUT.as_secs();
-                let log = self.folder.log_file(*name);
+                let log = self.directory.log_file(*name);
                 let why = format!("{name} is not ready after {limit} s ({why}); see {}", log.display());
                 bail!(CliError::new(Exit::Unavailable, why));
             }
@@ -497,12 +497,12 @@ impl LocalCluster {
     /// Returns `None` if the process is ready. It also returns `None`, after printing a note, if the process has
     /// started properly but needs the user, for example because most replicas are down. Fails if the start has failed.
     async fn why_not_ready(&self, name: Name, config: &ClusterConfig, started: Instant) -> Result<Option<String>> {
-        let Some(process) = self.folder.running(name)? else {
+        let Some(process) = self.directory.running(name)? else {
             // The process is gone. Keep waiting if another command may be restarting it, and fail otherwise.
-            if self.folder.is_locked()? || self.folder.running(name)?.is_some() {
+            if self.directory.is_locked()? || self.directory.running(name)?.is_some() {
                 return Ok(Some("another command is using the cluster".into()));
             }
-            bail!(did_not_start(name, &self.folder));
+            bail!(did_not_start(name, &self.directory));
         };
         // Ask a frontend on its admin listener, because the public one may have a certificate of another authority.
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
@@ -517,7 +517,7 @@ impl LocalCluster {
         }
         // If all replicas of a cluster that was once ready are empty, the other processes can never become ready.
         if let Name::Catalog | Name::Frontend(_) = name
-            && self.folder.is_bootstrapped()
+            && self.directory.is_bootstrapped()
             && !join_all(config.replicas.iter().map(|replica| is_joining(&self.context, config, replica.id)))
                 .await
                 .contains(&false)
@@ -588,7 +588,7 @@ impl LocalCluster {
     /// The URL of a process's listener, such as `public` or `admin`. For a running process, this is the address with
     /// which it was started, even if the configuration has changed since.
     pub(crate) async fn url_of(&self, name: Name, listener: &str, config: &ClusterConfig) -> Result<String> {
-        let mut listeners = self.folder.running(name)?.map(|process| process.label.listeners).unwrap_or_default();
+        let mut listeners = self.directory.running(name)?.map(|process| process.label.listeners).unwrap_or_default();
         if listeners.is_empty() {
             listeners = self.check(&[name], config).await?.remove(0).listeners;
         }
@@ -656,5 +656,7 @@ pub(crate) fn advise_on_running_cluster(context: &Context) {
 /// Finds the credentials of the local cluster, if it was started with `--secure`. This is for commands that have no
 /// `--data` to select a cluster.
 pub(crate) fn local_credentials(context: &Context) -> Option<Credentials> {
-    Credentials::of(&Folder::at(&running_data(context).unwrap_or_else(|| implied_data(&context.config_path()))))
+    Credentials::of(&ClusterDirectory::at(
+        &running_data(context).unwrap_or_else(|| implied_data(&context.config_path())),
+    ))
 }

@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     PAUSE, READY_TIMEOUT,
     credentials::Credentials,
-    folder::Folder,
+    directory::ClusterDirectory,
     names::{Listener, Name, conflict},
     process::{LABEL_VARIABLE, Label, Running},
 };
@@ -51,15 +51,15 @@ impl Server {
     /// Runs the program of each process with `--check`, so that it validates the configuration and its environment as
     /// it would at a real start. Also fails if the listeners of the processes conflict.
     ///
-    /// `folder` is the data directory of the local cluster. Without it, each program finds its data directory by
+    /// `directory` is the data directory of the local cluster. Without it, each program finds its data directory by
     /// itself.
     pub(crate) async fn check_all(
         names: &[Name],
         config: &ClusterConfig,
         file: &Path,
-        folder: Option<&Folder>,
+        directory: Option<&ClusterDirectory>,
     ) -> Result<Vec<Self>> {
-        let servers = try_join_all(names.iter().map(|name| Self::check(*name, file, folder))).await?;
+        let servers = try_join_all(names.iter().map(|name| Self::check(*name, file, directory))).await?;
         let listeners: Vec<Listener> = servers.iter().flat_map(|server| server.listeners.clone()).collect();
         match conflict(&listeners, config) {
             Some(why) => bail!("{why}; check {} and the BAZAAR_ environment variables", file.display()),
@@ -68,7 +68,7 @@ impl Server {
     }
 
     /// Builds the command line of one process, and runs it with `--check` to learn its listeners.
-    async fn check(name: Name, file: &Path, folder: Option<&Folder>) -> Result<Self> {
+    async fn check(name: Name, file: &Path, directory: Option<&ClusterDirectory>) -> Result<Self> {
         let (program, own) = match name {
             Name::Replica(id) => ("bazaar-order-raft", vec!["--id".into(), id.to_string().into()]),
             Name::Catalog => ("bazaar-catalog", Vec::new()),
@@ -78,9 +78,9 @@ impl Server {
         let config = std::path::absolute(file)?;
         let mut command: Vec<OsString> = vec![program.clone().into()];
         command.extend(own.into_iter().chain(["--config".into(), config.clone().into()]));
-        if let Some(folder) = folder {
-            command.extend(folder.arguments(name)?);
-            command.extend(Credentials::of(folder).iter().flat_map(Credentials::server_arguments));
+        if let Some(directory) = directory {
+            command.extend(directory.arguments(name)?);
+            command.extend(Credentials::of(directory).iter().flat_map(Credentials::server_arguments));
         }
         let checked = run(&program, &[&command[1..], &["--check".into()]].concat()).await?;
         ensure!(checked.status.success(), "{name} cannot start: {}", first_error(&checked));
@@ -91,7 +91,7 @@ impl Server {
 
     /// Fails if a port that this server needs is in use, unless the user of the port is the process that it will
     /// replace.
-    pub(crate) fn must_have_ports(&self, folder: &Folder) -> Result<()> {
+    pub(crate) fn must_have_ports(&self, directory: &ClusterDirectory) -> Result<()> {
         let file = self.config.display();
         for listener in &self.listeners {
             let Listener { process, name, address } = listener;
@@ -105,7 +105,7 @@ impl Server {
             users.retain(|user| shares_namespace(user.pid, "net") && user.label.listeners.iter().any(overlaps));
             // The port may be used by the running process that this server replaces. A restart stops that process
             // first.
-            if users.iter().any(|user| user.label.data == folder.path && user.label.name == self.name) {
+            if users.iter().any(|user| user.label.data == directory.path && user.label.name == self.name) {
                 continue;
             }
             let stop = match users.first() {
@@ -142,11 +142,11 @@ impl Server {
     }
 
     /// The label that the process would get if it started now.
-    pub(crate) fn label(&self, folder: &Folder) -> Result<Label> {
+    pub(crate) fn label(&self, directory: &ClusterDirectory) -> Result<Label> {
         Ok(Label {
             name: self.name,
-            data: folder.path.clone(),
-            data_inode: fs::metadata(&folder.path)?.ino(),
+            data: directory.path.clone(),
+            data_inode: fs::metadata(&directory.path)?.ino(),
             config: self.config.clone(),
             config_text: read_config_file(&self.config)?,
             program_modified: fs::metadata(&self.command[0])?.modified()?,
@@ -155,26 +155,28 @@ impl Server {
     }
 
     /// Starts the process in its own process group, so that Ctrl-C and the end of the terminal do not reach it.
-    pub(crate) async fn launch(&self, folder: &Folder) -> Result<Running> {
+    pub(crate) async fn launch(&self, directory: &ClusterDirectory) -> Result<Running> {
         let name = self.name;
-        let log = folder.log_file(name);
+        let log = directory.log_file(name);
         let opened = File::options().create(true).append(true).mode(0o600).open(&log);
         let log = opened.with_context(|| format!("cannot write the log {}", log.display()))?;
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).process_group(0).env_remove(BOOTSTRAP_VARIABLE);
-        command.env(DATA_VARIABLE, &folder.path).env(LABEL_VARIABLE, serde_json::to_string(&self.label(folder)?)?);
+        command
+            .env(DATA_VARIABLE, &directory.path)
+            .env(LABEL_VARIABLE, serde_json::to_string(&self.label(directory)?)?);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
         let pid = child.id().context("a running child has a pid")?;
         let found = async {
-            folder.note_started(name, pid, &self.config)?;
+            directory.note_started(name, pid, &self.config)?;
             // The system shows the label only after it has loaded the program, so poll until the process can be found.
             let deadline = Instant::now() + READY_TIMEOUT;
             loop {
                 if let Some(process) = Running::find(pid)? {
                     return Ok(process);
                 }
-                ensure!(child.try_wait()?.is_none(), did_not_start(name, folder));
+                ensure!(child.try_wait()?.is_none(), did_not_start(name, directory));
                 ensure!(Instant::now() < deadline, "cannot read the environment of {name} (pid {pid})");
                 sleep(PAUSE).await;
             }
@@ -189,8 +191,8 @@ impl Server {
 }
 
 /// The error message for a process that exited right after its start. It quotes the last line of the process's log.
-pub(crate) fn did_not_start(name: Name, folder: &Folder) -> String {
-    let log = folder.log_file(name);
+pub(crate) fn did_not_start(name: Name, directory: &ClusterDirectory) -> String {
+    let log = directory.log_file(name);
     let last = last_line(&log).ok().filter(|line| !line.is_empty());
     last.map_or_else(
         || format!("{name} did not start; see {}", log.display()),

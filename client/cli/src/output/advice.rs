@@ -33,7 +33,7 @@ pub(crate) const BY_THE_GUIDE: &str = "as \"Start and stop\" in docs/guides/oper
 /// The word that starts this program in a shell: its name if the `PATH` leads to it, and its path otherwise.
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let search_path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&search_path).map(|folder| folder.join(NAME)).find(|file| file.is_file());
+    let found = env::split_paths(&search_path).map(|directory| directory.join(NAME)).find(|file| file.is_file());
     match env::current_exe() {
         Ok(own) if found.is_none_or(|found| resolved(&found) != resolved(&own)) => path_word(&own),
         _ => NAME.to_owned(),
@@ -70,8 +70,8 @@ pub(crate) fn name_config(file: &Path) {
 
 /// Adds `--data` with this directory to the `bazaar cluster` commands that are built from now on. Only the first call
 /// has an effect.
-pub(crate) fn name_data(folder: &Path) {
-    DATA.get_or_init(|| path_word(folder));
+pub(crate) fn name_data(directory: &Path) {
+    DATA.get_or_init(|| path_word(directory));
 }
 
 /// Adds `--url` to the commands that are built from now on, except `bazaar cluster`. Only the first call has an effect.
@@ -131,8 +131,8 @@ impl Command {
     }
 
     /// Makes a `bazaar cluster` command act on this data directory, whichever directory the user has selected.
-    pub(crate) fn data(self, folder: &Path) -> Self {
-        Self { data: Some(path_word(folder)), ..self }
+    pub(crate) fn data(self, directory: &Path) -> Self {
+        Self { data: Some(path_word(directory)), ..self }
     }
 
     /// Makes the command use this configuration, whichever configuration the user has selected.

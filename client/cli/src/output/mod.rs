@@ -161,19 +161,19 @@ pub fn or_dash<T: Display>(value: Option<T>) -> String {
 }
 
 /// Creates the directory of `--out`, if it does not exist.
-pub fn make_folder(folder: &Path) -> Result<()> {
-    std::fs::create_dir_all(folder)
-        .map_err(|error| anyhow!("cannot create {}: {error}; choose another --out", folder.display()))
+pub fn make_directory(directory: &Path) -> Result<()> {
+    std::fs::create_dir_all(directory)
+        .map_err(|error| anyhow!("cannot create {}: {error}; choose another --out", directory.display()))
 }
 
 /// Writes a report as JSON.
-pub fn write_json(folder: &Path, name: &str, report: &impl Serialize) -> Result<()> {
-    write_file(folder, name, json(report) + "\n")
+pub fn write_json(directory: &Path, name: &str, report: &impl Serialize) -> Result<()> {
+    write_file(directory, name, json(report) + "\n")
 }
 
-/// Creates or overwrites the file `name` in `folder`. An error names the path.
-pub fn write_file(folder: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<()> {
-    let path = folder.join(name);
+/// Creates or overwrites the file `name` in `directory`. An error names the path.
+pub fn write_file(directory: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<()> {
+    let path = directory.join(name);
     std::fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }
 

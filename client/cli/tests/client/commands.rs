@@ -87,8 +87,8 @@ async fn two_runs_with_one_seed_use_different_keys() {
 #[tokio::test]
 async fn experiments_trade_only_their_own_stocks_and_remove_them() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let before = fake.state().stocks.clone();
     for line in ["workload --own-stocks", "bench --duration-s 2 --warm-up-s 0", "sweep --requests 5 --clients 1"] {
         let orders = fake.state().orders.len();
@@ -119,10 +119,10 @@ async fn on_a_terminal_existing_stocks_are_traded_only_after_a_yes() {
 #[tokio::test]
 async fn check_finds_recorded_orders_and_fails_if_one_is_missing() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let records = folder.path().join("records");
+    let directory = tempfile::tempdir().unwrap();
+    let records = directory.path().join("records");
     let records_flag = records.to_str().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let config = cluster_of_one(&fake, directory.path()).await;
     workload(&fake, &format!("--requests 50 --clients 3 --prob 1 --records {records_flag}"), 0).await;
 
     let check = ["check", "--config", &config, "--records", records_flag];
@@ -145,8 +145,8 @@ async fn check_finds_recorded_orders_and_fails_if_one_is_missing() {
 #[tokio::test]
 async fn trade_query_order_status_and_log_show_the_data() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let bought = bazaar(&fake, &["trade", "buy", "BoarCo", "3", "-n", "2", "--key", "k", "--output", "json"]).await;
     let bought: Value = serde_json::from_slice(&bought.stdout).unwrap();
     assert_eq!((&bought["accepted"], &bought["replayed"], &bought["key"]), (&1.into(), &1.into(), &"k".into()));
@@ -244,10 +244,10 @@ async fn bench_counts_every_accepted_trade() {
 #[tokio::test]
 async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let flags =
         ["sweep", "--clients", "2", "--requests", "100", "--repeats", "2", "--probs", "50,0,50", "--output", "json"];
-    let output = bazaar(&fake, &[&flags[..], &["--out", folder.path().to_str().unwrap()]].concat()).await;
+    let output = bazaar(&fake, &[&flags[..], &["--out", directory.path().to_str().unwrap()]].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: SweepReport = serde_json::from_slice(&output.stdout).unwrap();
     let counts = |at: usize| report.points[at].latencies.iter().map(|(request, figures)| (*request, figures.count));
@@ -255,10 +255,10 @@ async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
     assert_eq!(counts(0).collect::<Vec<_>>(), [(Request::Lookup, 200)]);
     assert_eq!(counts(1).map(|(request, _)| request).collect::<Vec<_>>(), Request::ALL);
     assert_eq!(report.points[1].hits_percent.median, 100.0);
-    let json = fs::read_to_string(folder.path().join("sweep.json")).unwrap();
+    let json = fs::read_to_string(directory.path().join("sweep.json")).unwrap();
     assert_eq!(serde_json::from_str::<SweepReport>(&json).unwrap(), report);
     for name in ["lookup.svg", "trade.svg", "order-read.svg", "run.svg"] {
-        let svg = fs::read_to_string(folder.path().join(name)).unwrap();
+        let svg = fs::read_to_string(directory.path().join(name)).unwrap();
         assert!(roxmltree::Document::parse(&svg).unwrap().root_element().has_tag_name("svg"), "{svg}");
     }
 }
@@ -289,9 +289,9 @@ async fn a_sweep_fails_without_results_if_an_order_is_lost() {
 #[tokio::test]
 async fn failover_needs_a_cluster_of_bazaar_cluster() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
-    let data = folder.path().join("elsewhere");
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
+    let data = directory.path().join("elsewhere");
     let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
     assert_eq!(output.status.code(), Some(3));
     assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));

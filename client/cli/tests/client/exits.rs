@@ -27,7 +27,7 @@ async fn every_exit_code_comes_with_the_next_step() {
     fake.state().unknown_trades = 1;
     ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
     ended(&bazaar(&fake, &buy("1")).await, 0, "");
-    ended(&bazaar(&fake, &["log", "--data", "no/such/folder"]).await, 1, "--data");
+    ended(&bazaar(&fake, &["log", "--data", "no/such/directory"]).await, 1, "--data");
 }
 
 #[tokio::test]
@@ -60,10 +60,10 @@ async fn errors_are_json_if_the_output_is() {
 #[tokio::test]
 async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let ports = [closed_port().await, closed_port().await, closed_port().await, closed_port().await];
     let addresses = ports.each_ref().map(|(_, address)| *address);
-    let config = write_config(folder.path(), addresses);
+    let config = write_config(directory.path(), addresses);
     let url = format!("http://{}", addresses[0]);
     ended(&bazaar(&fake, &["orders", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "1", "--url", &url]).await, 3, "bazaar cluster start");
@@ -71,7 +71,7 @@ async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     ended(&bazaar(&fake, &["ready", "--live", &url]).await, 3, "is not live");
     ended(&bazaar(&fake, &["init", "--config", &config, "--wait-s", "0"]).await, 3, "run this command again");
     ended(&bazaar(&fake, &["members", "list", "--config", &config]).await, 3, "bazaar status");
-    let backup = folder.path().join("backup");
+    let backup = directory.path().join("backup");
     ended(&bazaar(&fake, &["backup", backup.to_str().unwrap(), "--config", &config]).await, 3, "bazaar status");
 }
 
@@ -120,8 +120,8 @@ async fn a_trade_has_an_unknown_outcome_after_a_proxy_error_but_not_after_a_tls_
 #[tokio::test]
 async fn errors_explain_invalid_arguments() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "-1"]).await, 2, "whole number from 1");
     ended(&bazaar(&fake, &["order", "abc"]).await, 2, "give a whole number");
     ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "give a whole number");
@@ -132,23 +132,23 @@ async fn errors_explain_invalid_arguments() {
 #[tokio::test]
 async fn an_explicit_configuration_must_be_readable() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     ended(&bazaar(&fake, &["query", "BoarCo", "--config", "no/such/file"]).await, 1, "--config");
     let mut named = command(&fake, &["query", "BoarCo"]);
     ended(&named.env("BAZAAR_CONFIG", "no/such/file").output().await.unwrap(), 1, "no/such/file");
-    let path = folder.path().join("cluster.toml");
+    let path = directory.path().join("cluster.toml");
     std::fs::write(&path, "[frontend]\npublic = 8080\n").unwrap();
     ended(&bazaar(&fake, &["query", "BoarCo", "--config", path.to_str().unwrap()]).await, 1, "line 2: ");
     // Without an explicit one, the default address is used.
     let mut elsewhere = command(&fake, &["query", "BoarCo", "--stale"]);
-    ended(&elsewhere.current_dir(folder.path()).output().await.unwrap(), 0, "");
+    ended(&elsewhere.current_dir(directory.path()).output().await.unwrap(), 0, "");
 }
 
 #[tokio::test]
 async fn colours_depend_on_the_flag_the_environment_and_the_terminal() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let is_coloured = async |args: &[&str], variables: &[(&str, &str)]| {
         let arguments = [&["status", "--config", config.as_str()], args].concat();
         let output = in_time(command(&fake, &arguments).envs(variables.iter().copied()).output()).await.unwrap();
@@ -194,8 +194,8 @@ async fn environment_variables_set_flags_and_the_command_line_wins() {
 #[tokio::test]
 async fn completions_and_manual_pages_are_available_as_text_and_json() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let pages = folder.path().join("man");
+    let directory = tempfile::tempdir().unwrap();
+    let pages = directory.path().join("man");
     let json = async |args: &[&str]| {
         let output = bazaar(&fake, &[args, &["--output", "json"]].concat()).await;
         serde_json::from_slice::<Value>(&output.stdout).unwrap_or_else(|error| panic!("{args:?}: {error}"))
@@ -260,12 +260,12 @@ async fn a_token_goes_to_another_machine_without_tls_only_if_the_user_allows_it(
     let fake = Fake::start().await;
     // This address leads to the fake, although it is not a loopback address.
     let url = fake.url().replace("127.0.0.1", "0.0.0.0");
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (_reserved, closed) = closed_port().await;
     let service = url.trim_start_matches("http://").parse().unwrap();
     let (_reserved, peers) = closed_port().await;
     let (_reserved, admin) = closed_port().await;
-    let config = write_config(folder.path(), [closed, service, peers, admin]);
+    let config = write_config(directory.path(), [closed, service, peers, admin]);
     for command in [
         &["buy", "BoarCo", "1", "--token", "secret", "--url", &url][..],
         &["ready", &url, "--token", "secret"],

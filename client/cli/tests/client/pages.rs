@@ -100,8 +100,8 @@ async fn lists_continue_after_an_empty_page() {
 #[tokio::test]
 async fn the_log_is_listed_across_short_pages() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     fake.make_orders(9);
     fake.state().page_items_max = Some(2);
     for (flags, expected) in [("--limit 5", 5..=9), ("--limit 5 --after 1", 2..=6), ("--limit 5 --after 6", 7..=9)] {
@@ -146,8 +146,8 @@ async fn all_stocks_with_a_prefix_are_listed_even_if_they_exceed_a_page() {
 #[tokio::test]
 async fn check_reads_the_orders_and_events_of_all_pages() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let check = async |code, expected: &str| {
         let output = bazaar(&fake, &["check", "--config", &config]).await;
         let shown = text(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
@@ -169,12 +169,12 @@ async fn check_reads_the_orders_and_events_of_all_pages() {
 #[tokio::test]
 async fn an_import_adds_every_stock_once_and_counts_those_that_it_does_not_name() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let count = 2 * AT_ONCE + 1;
     let stocks: Vec<_> = (0..count as u64).map(|number| (format!("S{number:03}"), number)).collect();
     let rows = stocks.iter().map(|(name, quantity)| format!("{name},1,{quantity}")).collect::<Vec<_>>();
-    let file = folder.path().join("new.csv");
+    let file = directory.path().join("new.csv");
     fs::write(&file, format!("name,price,quantity\n{}", rows.join("\n"))).unwrap();
     fake.state().stocks.clear();
 

@@ -10,9 +10,9 @@ use crate::{
 #[tokio::test]
 async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_change() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
-    let path = folder.path().join("new.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
+    let path = directory.path().join("new.csv");
     let import = ["stocks", "import", path.to_str().unwrap(), "--config", &config];
 
     fs::write(&path, "name,price,quantity\nNewCo,9.99,500\nOther,cheap,500\nThird,1\n").unwrap();
@@ -40,8 +40,8 @@ async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_cha
 #[tokio::test]
 async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     let add = ["stocks", "add", "NewCo", "--price", "9.99", "--quantity", "500", "--key", "k", "--config", &config];
     fake.state().unknown_trades = 1;
     let output = bazaar(&fake, &add).await;
@@ -56,9 +56,9 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
 #[tokio::test]
 async fn an_import_names_a_stock_that_somebody_else_has_counted_meanwhile() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
-    let path = folder.path().join("count.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
+    let path = directory.path().join("count.csv");
     fs::write(&path, "name,price,quantity\nBoarCo,,7\nGameStart,2,1000\n").unwrap();
     let output = bazaar(&fake, &["stocks", "import", path.to_str().unwrap(), "--update", "--config", &config]).await;
     let expected = "GameStart: price 15.99 -> 2.00\nupdated 1 stock (GameStart)\ncannot import BoarCo: ";

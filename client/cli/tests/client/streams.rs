@@ -112,8 +112,8 @@ async fn followed_orders_start_again_with_another_cluster() {
 #[tokio::test]
 async fn a_followed_log_starts_again_with_another_cluster() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     fake.make_orders(5);
     fake.state().cluster_id = Some("bazaar-1".into());
     let args = ["log", "--follow", "--limit", "2", "--config", &config, "--output", "json"];
@@ -144,8 +144,8 @@ async fn a_skipped_order_is_an_error() {
 #[tokio::test]
 async fn a_followed_log_shows_every_new_entry_until_ctrl_c() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     fake.make_orders(5);
     let args = ["log", "--follow", "--limit", "2", "--config", &config, "--output", "json"];
     let mut running = Running::start(&fake, &args);
@@ -179,8 +179,8 @@ async fn an_interrupted_workload_still_verifies_its_orders() {
 async fn an_interrupted_measurement_prints_no_results_and_removes_its_stocks() {
     for [command, flag] in [["sweep", "--requests=10000000"], ["bench", "--warm-up-s=1000"]] {
         let fake = Fake::start().await;
-        let folder = tempfile::tempdir().unwrap();
-        let config = cluster_of_one(&fake, folder.path()).await;
+        let directory = tempfile::tempdir().unwrap();
+        let config = cluster_of_one(&fake, directory.path()).await;
         let running = Running::start(&fake, &[command, flag, "--config", &config]);
         until(|| fake.state().orders.len() > 5).await;
         let output = running.interrupt().await;
@@ -191,8 +191,8 @@ async fn an_interrupted_measurement_prints_no_results_and_removes_its_stocks() {
 #[tokio::test]
 async fn a_change_that_is_interrupted_names_its_key() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let config = cluster_of_one(&fake, folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
     fake.state().is_silent = true;
     // Not SIGHUP: the command would ignore it if the tests run under nohup.
     for signal in [Signal::INT, Signal::TERM] {

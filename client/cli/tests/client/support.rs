@@ -60,23 +60,23 @@ pub(crate) fn ended(output: &Output, code: i32, hint: &str) {
 }
 
 /// Writes the configuration of a cluster with one replica, where all addresses belong to the fake.
-pub(crate) async fn cluster_of_one(fake: &Fake, folder: &Path) -> String {
+pub(crate) async fn cluster_of_one(fake: &Fake, directory: &Path) -> String {
     let catalog = fake.another().await;
     let service = fake.another().await;
     let admin = fake.another().await;
-    write_config(folder, [catalog, service, fake.another().await, admin])
+    write_config(directory, [catalog, service, fake.another().await, admin])
 }
 
 /// Writes the configuration of a cluster with one replica and these addresses.
-pub(crate) fn write_config(folder: &Path, [catalog, service, peers, admin]: [SocketAddr; 4]) -> String {
+pub(crate) fn write_config(directory: &Path, [catalog, service, peers, admin]: [SocketAddr; 4]) -> String {
     let text = format!(
         "[catalog]\nservice = \"{catalog}\"\n\
          [[replica]]\nid = 1\nservice = \"{service}\"\npeers = \"{peers}\"\nadmin = \"{admin}\"\n"
     );
     // Marks the directory as one of 'bazaar cluster'.
-    fs::create_dir_all(folder.join("run")).unwrap();
-    fs::write(folder.join("run/lock"), "").unwrap();
-    let path = folder.join("cluster.toml");
+    fs::create_dir_all(directory.join("run")).unwrap();
+    fs::write(directory.join("run/lock"), "").unwrap();
+    let path = directory.join("cluster.toml");
     fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()
 }

@@ -83,7 +83,7 @@ pub struct Health {
     /// How long the replica's disk needs for a sync, in whole milliseconds.
     #[serde(default)]
     pub sync_ms: u64,
-    /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
+    /// The number of directories with the files of earlier repairs, which an operator should look at and delete.
     pub damaged_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -138,7 +138,7 @@ impl FromStr for ReadConsistency {
 pub struct CatalogConfig {
     /// The address of the catalog's listener.
     pub service: Address,
-    /// The file with the stocks to list on the first start. Relative to the folder of the configuration file.
+    /// The file with the stocks to list on the first start. Relative to the directory of the configuration file.
     pub stocks: String,
 }
 
@@ -257,7 +257,7 @@ impl RaftTuning {
 }
 
 /// The TLS files. `{process}` in a path stands for the name of the process: `frontend`, `catalog`, `replica-2`, or
-/// `operator` for the client. Paths are relative to the folder of the configuration file.
+/// `operator` for the client. Paths are relative to the directory of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
@@ -283,7 +283,7 @@ impl TlsConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthConfig {
-    /// The file with the tokens. Relative to the folder of the configuration file.
+    /// The file with the tokens. Relative to the directory of the configuration file.
     pub tokens: String,
     /// Allows lookups and order reads without a token.
     #[serde(default)]

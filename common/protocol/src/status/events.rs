@@ -32,8 +32,8 @@ pub struct RaftEvent {
 pub enum EventDetails {
     /// The replica started; `starts` counts the starts with this data directory.
     Started { starts: u64 },
-    /// The replica moved its damaged files into this folder, and rejoins the cluster without them.
-    SetAside { folder: String, reason: String },
+    /// The replica moved its damaged files into this directory, and rejoins the cluster without them.
+    SetAside { directory: String, reason: String },
     /// The replica is shutting down.
     Stopping,
     /// The replica began a new term as a candidate, and voted for itself.
@@ -266,8 +266,8 @@ impl fmt::Display for EventDetails {
         match self {
             Self::Started { starts: 1 } => write!(f, "started for the first time with this log"),
             Self::Started { starts } => write!(f, "started (start {starts} with this data directory)"),
-            Self::SetAside { folder, reason } => {
-                write!(f, "moved its damaged files to {folder}: {reason}")
+            Self::SetAside { directory, reason } => {
+                write!(f, "moved its damaged files to {directory}: {reason}")
             }
             Self::Stopping => write!(f, "stopping"),
             Self::StoodForElection => write!(f, "stands for election, and votes for itself"),

@@ -1,6 +1,6 @@
 //! The format of backup files.
 //!
-//! A backup is a snapshot of one replica's state, which is a folder of database files, packed into a single file. It
+//! A backup is a snapshot of one replica's state, which is a directory of database files, packed into a single file. It
 //! may lie on a disk for years or travel through a pipe. So it is written and read in one pass, and it carries its own
 //! checksums.
 //!
@@ -14,7 +14,7 @@
 //! second file flips, for example, the reader stops after that file and names it in the error.
 //!
 //! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
-//! before it creates a file, so a forged backup cannot write outside the target folder.
+//! before it creates a file, so a forged backup cannot write outside the target directory.
 
 pub mod overdue;
 #[cfg(test)]
@@ -99,7 +99,7 @@ pub struct Recovered {
     pub complete: bool,
     /// The data directories that were read, beginning with the one that has the newest log.
     pub sources: Vec<RecoverySource>,
-    /// States, log entries and folders that were not used, each with the reason.
+    /// States, log entries and directories that were not used, each with the reason.
     pub skipped: Vec<String>,
     /// The voters of the old cluster of which no intact log was read.
     pub unread_voters: BTreeSet<ReplicaId>,

@@ -1,6 +1,6 @@
 //! Notices that the daily backups have stopped.
 //!
-//! A timer that fails tells nobody. It writes into the folder `backups`, beside the data directories of the replicas. So
+//! A timer that fails tells nobody. It writes into the directory `backups`, beside the data directories of the replicas. So
 //! each replica looks there, and its warning reaches `bazaar status` and the alerts.
 
 use std::{
@@ -15,28 +15,28 @@ use crate::telemetry::warnings::{self, Topic};
 const AGE_MAX: Duration = Duration::from_hours(30);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// Warns while there is a folder `backups` beside the data directory, but no recent backup in it. Never returns.
+/// Warns while there is a directory `backups` beside the data directory, but no recent backup in it. Never returns.
 pub async fn watch(data: &Path) {
     loop {
-        let folder = data.with_file_name("backups");
+        let directory = data.with_file_name("backups");
         // This fails only while the runtime shuts down.
-        if let Ok(text) = tokio::task::spawn_blocking(move || warning(&folder, SystemTime::now())).await {
+        if let Ok(text) = tokio::task::spawn_blocking(move || warning(&directory, SystemTime::now())).await {
             warnings::set(Topic::Backup, "", text);
         }
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
 
-fn warning(folder: &Path, now: SystemTime) -> Option<String> {
+fn warning(directory: &Path, now: SystemTime) -> Option<String> {
     let backups =
-        fs::read_dir(folder).ok()?.flatten().filter(|file| file.path().extension() == Some("backup".as_ref()));
+        fs::read_dir(directory).ok()?.flatten().filter(|file| file.path().extension() == Some("backup".as_ref()));
     let newest = backups.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
-    // If no backup has ever succeeded, the time counts from the first attempt, which has made the folder.
-    let age = now.duration_since(newest.or_else(|| folder.metadata().ok()?.created().ok())?).ok()?;
+    // If no backup has ever succeeded, the time counts from the first attempt, which has made the directory.
+    let age = now.duration_since(newest.or_else(|| directory.metadata().ok()?.created().ok())?).ok()?;
     (age > AGE_MAX).then(|| {
-        let folder = folder.display();
+        let directory = directory.display();
         let hours = age.as_secs() / 3_600;
-        format!("{folder} has got no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
+        format!("{directory} has got no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
     })
 }
 
@@ -46,14 +46,14 @@ mod tests {
 
     #[test]
     fn only_a_complete_and_recent_backup_counts() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
         let add = |name, hours_ago| {
-            let file = fs::File::create(folder.path().join(name)).unwrap();
+            let file = fs::File::create(directory.path().join(name)).unwrap();
             file.set_modified(now - Duration::from_hours(hours_ago) - Duration::from_secs(1)).unwrap();
-            warning(folder.path(), now)
+            warning(directory.path(), now)
         };
-        assert_eq!(warning(&folder.path().join("missing"), now), None);
+        assert_eq!(warning(&directory.path().join("missing"), now), None);
         assert!(add("a.backup", 49).unwrap().contains("no backup for 49 hours"));
         assert!(add("b.backup.partial", 1).is_some());
         assert_eq!(add("b.backup", 25), None);

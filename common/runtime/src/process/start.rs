@@ -106,7 +106,7 @@ impl CommonArgs {
         Ok(config)
     }
 
-    /// Resolves a path from the configuration file. Relative paths start at the folder of that file.
+    /// Resolves a path from the configuration file. Relative paths start at the directory of that file.
     pub fn beside_config(&self, path: &str) -> PathBuf {
         self.config.parent().unwrap_or(Path::new(".")).join(path)
     }

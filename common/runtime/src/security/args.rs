@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use bazaar_protocol::config::{AuthConfig, ClusterConfig, TlsConfig};
 use clap::{Args, Command, FromArgMatches};
 
-/// They override the configuration file. Paths are relative to the current folder. `{process}` in the path of a TLS file
+/// They override the configuration file. Paths are relative to the current directory. `{process}` in the path of a TLS file
 /// stands for the name of the process.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SecurityArgs {

@@ -31,7 +31,7 @@ pub struct DataDir {
 
 impl DataDir {
     /// Opens and locks the data directory of a process, and creates it if necessary. `kind` is `order-replica` or
-    /// `catalog`, and `format` is the version of its data. Fails if the folder is in use, or has data of another kind
+    /// `catalog`, and `format` is the version of its data. Fails if the directory is in use, or has data of another kind
     /// or format.
     pub fn open(path: &Path, kind: &str, format: u32) -> Result<Self> {
         let shown = path.display();
@@ -54,7 +54,7 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), _lock: Some(lock) })
     }
 
-    /// Durably marks a folder as the data directory of this kind of process.
+    /// Durably marks a directory as the data directory of this kind of process.
     pub fn write_marker(path: &Path, kind: &str, format: u32) -> Result<()> {
         write_durably(&path.join(MARKER), format!("{kind} format {format}\n").as_bytes())
             .with_context(|| format!("cannot write to the data directory {}", path.display()))
@@ -73,7 +73,7 @@ impl DataDir {
     pub fn open_stopped(path: &Path, kind: &str, format: u32) -> Result<Self> {
         let shown = path.display();
         if !path.is_dir() {
-            bail!("folder {shown} not found");
+            bail!("directory {shown} not found");
         }
         let marker = path.join(MARKER);
         // Use `try_exists`, because `exists` would also return false if this user may not read the directory.
@@ -117,7 +117,7 @@ pub fn has_marker(path: &Path, kind: &str) -> bool {
     format.is_some_and(|format| format.parse::<u32>().is_ok())
 }
 
-/// Creates a folder that only its owner can use, whatever the umask.
+/// Creates a directory that only its owner can use, whatever the umask.
 pub fn make_private(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -143,17 +143,17 @@ pub fn is_from_file_system(name: &OsStr) -> bool {
     name == "lost+found" || name == ".snapshot"
 }
 
-/// Returns the end of an error message that lists the replicas' folders in `path`, or an empty string. It helps users
+/// Returns the end of an error message that lists the replicas' directories in `path`, or an empty string. It helps users
 /// who have named the parent of the data directories by mistake.
 fn contained_replicas(path: &Path) -> String {
     let names = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let names = names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with("replica-"));
     let mut names: Vec<String> = names.collect();
     names.sort_unstable();
-    if names.is_empty() { String::new() } else { format!("; name one of the folders in it: {}", names.join(", ")) }
+    if names.is_empty() { String::new() } else { format!("; name one of the directories in it: {}", names.join(", ")) }
 }
 
-/// Fails if the folder `path` has no `marker` file but has other files, which then belong to some other program.
+/// Fails if the directory `path` has no `marker` file but has other files, which then belong to some other program.
 fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
     let shown = path.display();
     // These files are allowed, because a first start leaves them if it is interrupted before it writes the marker.
@@ -168,7 +168,7 @@ fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
     match foreign {
         Some(entry) if !marker.exists() => {
             bail!(
-                "{shown} is not a data directory, but contains {:?}; choose an empty or new folder",
+                "{shown} is not a data directory, but contains {:?}; choose an empty or new directory",
                 entry.file_name()
             )
         }
@@ -190,7 +190,7 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
             let version = if number > format { "a newer version" } else { "an older version" };
             bail!(
                 "{shown} has data of {version} ({found}, expected format {format}); run that version or choose \
-                 another folder"
+                 another directory"
             )
         }
         Some((false, Ok(_))) => {
@@ -219,15 +219,15 @@ fn write_with_sync(
     content: &[u8],
     mut sync: impl FnMut(&File) -> std::io::Result<()>,
 ) -> std::io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("."));
+    let directory = path.parent().unwrap_or(Path::new("."));
     let draft = draft_of(path);
     let mut file = File::create(&draft)?;
     // If the write or the sync fails, the content of the draft is unknown. Delete it, so that the next attempt starts
     // with a new file.
     file.write_all(content).and_then(|()| sync(&file)).inspect_err(|_| drop(fs::remove_file(&draft)))?;
     fs::rename(&draft, path)?;
-    // Sync the folder too, so that the rename survives a crash.
-    sync(&File::open(folder)?)
+    // Sync the directory too, so that the rename survives a crash.
+    sync(&File::open(directory)?)
 }
 
 #[cfg(test)]
@@ -241,19 +241,19 @@ mod tests {
     use super::{DataDir, draft_of, write_with_sync};
 
     #[test]
-    fn new_content_is_synced_before_it_replaces_the_old_and_the_folder_afterwards() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+    fn new_content_is_synced_before_it_replaces_the_old_and_the_directory_afterwards() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
         fs::write(&path, "old").unwrap();
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         let mut syncs = Vec::new();
         write_with_sync(&path, b"new", |synced| {
-            let kind = if synced.metadata()?.is_dir() { "folder" } else { "draft" };
+            let kind = if synced.metadata()?.is_dir() { "directory" } else { "draft" };
             syncs.push([kind.to_owned(), read(&draft_of(&path)), read(&path)]);
             Ok(())
         })
         .unwrap();
-        assert_eq!(syncs, [["draft", "new", "old"], ["folder", "", "new"]]);
+        assert_eq!(syncs, [["draft", "new", "old"], ["directory", "", "new"]]);
     }
 
     fn mode(path: &Path) -> u32 {
@@ -262,9 +262,9 @@ mod tests {
 
     #[test]
     fn only_the_owner_can_use_a_data_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        let new = folder.path().join("parent/new");
-        let old = folder.path().join("old");
+        let directory = tempfile::tempdir().unwrap();
+        let new = directory.path().join("parent/new");
+        let old = directory.path().join("old");
         drop(DataDir::open(&new, "catalog", 1).unwrap());
         assert_eq!(mode(&new), 0o700);
         fs::create_dir(&old).unwrap();
@@ -274,16 +274,16 @@ mod tests {
     }
 
     #[test]
-    fn empty_disks_and_links_are_accepted_and_foreign_folders_stay_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = folder.path().join("disk");
-        let link = folder.path().join("link");
+    fn empty_disks_and_links_are_accepted_and_foreign_directories_stay_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = directory.path().join("disk");
+        let link = directory.path().join("link");
         fs::create_dir_all(disk.join("lost+found")).unwrap();
         symlink(&disk, &link).unwrap();
         drop(DataDir::open(&link, "catalog", 1).unwrap());
         assert!(disk.join("BAZAAR").exists());
 
-        let foreign = folder.path().join("foreign");
+        let foreign = directory.path().join("foreign");
         fs::create_dir(&foreign).unwrap();
         fs::set_permissions(&foreign, Permissions::from_mode(0o755)).unwrap();
         fs::write(foreign.join("letters.txt"), "private").unwrap();
@@ -294,37 +294,37 @@ mod tests {
 
     #[test]
     fn an_interrupted_first_start_can_be_repeated() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("BAZAAR.new"), "cat").unwrap();
-        fs::write(folder.path().join("LOCK"), "").unwrap();
-        drop(DataDir::open(folder.path(), "catalog", 1).unwrap());
-        DataDir::open(folder.path(), "catalog", 1).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("BAZAAR.new"), "cat").unwrap();
+        fs::write(directory.path().join("LOCK"), "").unwrap();
+        drop(DataDir::open(directory.path(), "catalog", 1).unwrap());
+        DataDir::open(directory.path(), "catalog", 1).unwrap();
     }
 
     #[test]
     fn a_marker_that_cannot_be_read_is_not_a_missing_one() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         // A link to itself, because root can read every file.
-        symlink("BAZAAR", folder.path().join("BAZAAR")).unwrap();
-        let error = DataDir::open_stopped(folder.path(), "catalog", 1).unwrap_err().to_string();
+        symlink("BAZAAR", directory.path().join("BAZAAR")).unwrap();
+        let error = DataDir::open_stopped(directory.path(), "catalog", 1).unwrap_err().to_string();
         assert!(error.contains("cannot read"), "{error}");
     }
 
     #[test]
     fn directories_in_use_or_of_another_kind_or_format_are_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let running = DataDir::open(folder.path(), "catalog", 1).unwrap();
-        DataDir::check(folder.path(), "catalog", 1).unwrap();
-        DataDir::check(&folder.path().join("missing"), "catalog", 1).unwrap();
-        assert!(DataDir::check(folder.path(), "catalog", 2).unwrap_err().to_string().contains("older version"));
-        let refused = |kind, format| DataDir::open(folder.path(), kind, format).unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let running = DataDir::open(directory.path(), "catalog", 1).unwrap();
+        DataDir::check(directory.path(), "catalog", 1).unwrap();
+        DataDir::check(&directory.path().join("missing"), "catalog", 1).unwrap();
+        assert!(DataDir::check(directory.path(), "catalog", 2).unwrap_err().to_string().contains("older version"));
+        let refused = |kind, format| DataDir::open(directory.path(), kind, format).unwrap_err().to_string();
         assert!(refused("catalog", 1).contains("in use"));
         drop(running);
         assert!(refused("order-replica", 1).contains("(catalog format 1, expected order-replica format 1)"));
         assert!(refused("catalog", 2).contains("older version (catalog format 1, expected format 2)"));
-        fs::write(folder.path().join("BAZAAR"), "catalog format 7\n").unwrap();
+        fs::write(directory.path().join("BAZAAR"), "catalog format 7\n").unwrap();
         assert!(refused("catalog", 2).contains("newer version (catalog format 7, expected format 2)"));
-        fs::write(folder.path().join("BAZAAR"), "cathlog formau 1\n").unwrap();
+        fs::write(directory.path().join("BAZAAR"), "cathlog formau 1\n").unwrap();
         assert!(refused("catalog", 1).contains("is corrupt"));
     }
 }

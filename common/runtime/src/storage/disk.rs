@@ -50,9 +50,9 @@ enum Reserve {
 }
 
 impl Space {
-    /// Measures the file system that holds `folder`. Returns `None` if it does not report its size.
-    fn of(folder: &Path) -> Option<Self> {
-        let disk = rustix::fs::statvfs(folder).ok().filter(|disk| disk.f_blocks > 0)?;
+    /// Measures the file system that holds `directory`. Returns `None` if it does not report its size.
+    fn of(directory: &Path) -> Option<Self> {
+        let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0)?;
         Some(Self {
             size: disk.f_blocks.saturating_mul(disk.f_frsize),
             free: disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -109,35 +109,35 @@ pub const INFO_LOGS_KEPT: usize = 2;
 /// RocksDB begins a new diagnostic file at this size. By default, it does so only when it is opened.
 pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 
-/// Whether the disk of `folder` has enough free space for a replica with `stored` bytes of data to keep taking trades.
+/// Whether the disk of `directory` has enough free space for a replica with `stored` bytes of data to keep taking trades.
 /// This call blocks.
-pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
+pub fn has_room_for_replica(directory: &Path, stored: u64) -> bool {
     // A disk of unknown size counts as having room.
-    Space::of(folder).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
+    Space::of(directory).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
 }
 
-/// Warns if the disk of `folder` is nearly full. This is for a process that keeps no reserve. This call blocks.
-pub fn warn_if_low(folder: &Path) {
-    warnings::set(Topic::Disk, "", Space::of(folder).and_then(|space| space.warning(0)));
+/// Warns if the disk of `directory` is nearly full. This is for a process that keeps no reserve. This call blocks.
+pub fn warn_if_low(directory: &Path) {
+    warnings::set(Topic::Disk, "", Space::of(directory).and_then(|space| space.warning(0)));
 }
 
 /// Watches the disk of a data directory, and holds the reserve file while there is enough space.
 #[derive(Debug)]
 pub struct Disk {
-    folder: PathBuf,
+    directory: PathBuf,
     reserve: Option<File>,
 }
 
 impl Disk {
-    /// Prepares to watch the disk of `folder`. The first [`Self::check`] allocates the reserve.
-    pub fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), reserve: None }
+    /// Prepares to watch the disk of `directory`. The first [`Self::check`] allocates the reserve.
+    pub fn new(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), reserve: None }
     }
 
     /// Measures the free space and returns its rating. Allocates the reserve if there is enough space, frees it if not,
     /// and updates the warning about the disk. `stored` is the size of the database in bytes. This call blocks.
     pub fn check(&mut self, stored: u64) -> Room {
-        let Some(space) = Space::of(&self.folder) else { return Room::Enough };
+        let Some(space) = Space::of(&self.directory) else { return Room::Enough };
         warnings::set(Topic::Disk, "", space.warning(stored));
         let room = space.room(stored, if self.reserve.is_some() { Reserve::Allocated } else { Reserve::Missing });
         if room != Room::Enough {
@@ -151,7 +151,7 @@ impl Disk {
 
     /// Creates the reserve: an open file of `bytes` bytes whose name is already deleted.
     fn allocate(&self, bytes: u64) -> Option<File> {
-        let path = self.folder.join("reserve");
+        let path = self.directory.join("reserve");
         let file = File::create(&path).ok()?;
         fs::remove_file(path).ok()?;
         // Not every file system can allocate space in advance, so a failure is ignored. The margin of free space still

@@ -1,11 +1,11 @@
 //! Guards the files that a process keeps on disk. The databases themselves belong to the replicas and the catalog.
 //!
-//! - [`data_dir`] makes sure that a process uses the right folder, and uses it alone. A marker file names the kind of
+//! - [`data_dir`] makes sure that a process uses the right directory, and uses it alone. A marker file names the kind of
 //!   process and the format of the data, and a lock keeps a second process out.
 //! - [`disk`] keeps a reserve of space, so that a full disk stops new trades instead of crashing a replica.
 //! - [`snapshot_dir`] lists the files of a snapshot with their checksums, so that a copy can be verified.
 //!
-//! A process never writes its data into a folder that it does not recognize. If an operator starts a replica on the
+//! A process never writes its data into a directory that it does not recognize. If an operator starts a replica on the
 //! catalog's directory, for example, the replica finds the catalog's marker there, and exits with an error that names
 //! the other process.
 //!

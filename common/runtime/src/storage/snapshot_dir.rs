@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 const READ_BYTES: usize = 256 * 1024;
 
-/// A folder that holds the files of one snapshot, without subfolders.
+/// A directory that holds the files of one snapshot, without subdirectories.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotDir {
     pub path: PathBuf,
@@ -121,12 +121,12 @@ mod tests {
     use super::*;
 
     fn filled() -> (tempfile::TempDir, SnapshotDir) {
-        let folder = tempfile::TempDir::new().unwrap();
-        fs::write(folder.path().join("CURRENT"), b"MANIFEST-000001\n").unwrap();
-        fs::write(folder.path().join("000012.sst"), vec![3; READ_BYTES + 1]).unwrap();
-        fs::write(folder.path().join("empty"), b"").unwrap();
-        let dir = SnapshotDir { path: folder.path().to_owned() };
-        (folder, dir)
+        let directory = tempfile::TempDir::new().unwrap();
+        fs::write(directory.path().join("CURRENT"), b"MANIFEST-000001\n").unwrap();
+        fs::write(directory.path().join("000012.sst"), vec![3; READ_BYTES + 1]).unwrap();
+        fs::write(directory.path().join("empty"), b"").unwrap();
+        let dir = SnapshotDir { path: directory.path().to_owned() };
+        (directory, dir)
     }
 
     fn error(dir: &SnapshotDir, manifest: &[SnapshotFile]) -> String {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_matches_its_own_manifest() {
-        let (_folder, dir) = filled();
+        let (_directory, dir) = filled();
         let files = dir.files().unwrap();
         let sizes: Vec<_> = files.iter().map(|file| (file.name.as_str(), file.bytes)).collect();
         assert_eq!(sizes, [("000012.sst", READ_BYTES as u64 + 1), ("CURRENT", 16), ("empty", 0)]);
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn verify_detects_changed_missing_and_extra_files() {
-        let (_folder, dir) = filled();
+        let (_directory, dir) = filled();
         let files = dir.files().unwrap();
         fs::write(dir.path.join("CURRENT"), b"MANIFEST-000002\n").unwrap();
         assert!(error(&dir, &files).contains("'CURRENT' has 16 bytes"));
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_subdirectory_is_rejected() {
-        let (_folder, dir) = filled();
+        let (_directory, dir) = filled();
         fs::create_dir(dir.path.join("inner")).unwrap();
         assert!(dir.files().unwrap_err().to_string().contains("inner is not a file"));
     }

@@ -45,15 +45,15 @@ pub fn note_disk(data: &Path) {
     }
 }
 
-/// The free bytes on the disk of a folder; unlimited if the file system does not report its size.
-pub fn free_bytes(folder: &Path) -> u64 {
-    let disk = rustix::fs::statvfs(folder).ok().filter(|disk| disk.f_blocks > 0);
+/// The free bytes on the disk of a directory; unlimited if the file system does not report its size.
+pub fn free_bytes(directory: &Path) -> u64 {
+    let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0);
     disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Fails with `StorageFull` if the disk of `folder` has fewer than `bytes` bytes free.
-pub fn require_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let free = free_bytes(folder);
+/// Fails with `StorageFull` if the disk of `directory` has fewer than `bytes` bytes free.
+pub fn require_room(directory: &Path, bytes: u64) -> io::Result<()> {
+    let free = free_bytes(directory);
     if bytes <= free {
         return Ok(());
     }
@@ -81,9 +81,9 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported_with_both_sizes() {
-        let folder = tempfile::tempdir().unwrap();
-        require_room(folder.path(), 1).unwrap();
-        let error = require_room(folder.path(), u64::MAX).unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        require_room(directory.path(), 1).unwrap();
+        let error = require_room(directory.path(), u64::MAX).unwrap_err().to_string();
         assert!(error.contains("18446744073710 MB needed"), "{error}");
     }
 

@@ -20,13 +20,13 @@ use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A CA and a folder with its certificates.
-struct Folder {
+/// A CA and a directory with its certificates.
+struct Directory {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Folder {
+impl Directory {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let key = KeyPair::generate().unwrap();
@@ -83,12 +83,12 @@ struct Served {
     _stop: tokio_util::sync::DropGuard,
 }
 
-async fn served(folder: &Folder) -> Served {
-    served_with(folder, HttpLimits::default()).await
+async fn served(directory: &Directory) -> Served {
+    served_with(directory, HttpLimits::default()).await
 }
 
-async fn served_with(folder: &Folder, limits: HttpLimits) -> Served {
-    let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
+async fn served_with(directory: &Directory, limits: HttpLimits) -> Served {
+    let tls = Tls::load(Some(&directory.config()), Identity::Catalog).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let replicas_only = Router::new().route("/publish", get(|| async { "published" }).post(async || JsonResponse(())));
@@ -115,10 +115,10 @@ fn assert_wrong_name<T>(result: Result<T, impl std::fmt::Debug>) {
 
 #[tokio::test]
 async fn a_certificate_permits_only_the_requests_of_its_process() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
-    let of = |name: &str| folder.connector(Some(folder.sign("peer", &[name])));
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let of = |name: &str| directory.connector(Some(directory.sign("peer", &[name])));
     let replica = of("replica-2.bazaar.internal");
     assert_eq!(get_path(&replica, &served, "/publish").await.unwrap(), (200, "published".into()));
     let frontend = of("frontend.bazaar.internal");
@@ -142,13 +142,14 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
 
 #[tokio::test]
 async fn clients_without_a_certificate_of_the_ca_are_rejected() {
-    let folder = Folder::new();
-    let other = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
+    let directory = Directory::new();
+    let other = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
     let forged = other.sign("replica-1", &["replica-1.bazaar.internal"]);
     // The last client rejects the server, whose certificate is from another CA.
-    let connectors = [folder.connector(None), folder.connector(Some(forged.clone())), other.connector(Some(forged))];
+    let connectors =
+        [directory.connector(None), directory.connector(Some(forged.clone())), other.connector(Some(forged))];
     let mut errors = Vec::new();
     for connector in connectors {
         let caller = connector.caller();
@@ -166,10 +167,10 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
 
 #[tokio::test]
 async fn clients_reject_the_certificate_of_another_process() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
-    let connector = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"])));
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let connector = directory.connector(Some(directory.sign("replica-1", &["replica-1.bazaar.internal"])));
     let connect = async || TcpStream::connect(&served.address).await.unwrap();
     assert!(connector.to_host(connect().await, "catalog.bazaar.internal").await.is_ok());
     assert_wrong_name(connector.to_host(connect().await, "replica-2.bazaar.internal").await);
@@ -178,9 +179,9 @@ async fn clients_reject_the_certificate_of_another_process() {
 
 #[tokio::test]
 async fn plain_http_on_a_listener_with_tls_gets_an_error() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
     let mut stream = TcpStream::connect(&served.address).await.unwrap();
     stream.write_all(b"GET /look HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     let mut answer = String::new();
@@ -190,10 +191,10 @@ async fn plain_http_on_a_listener_with_tls_gets_an_error() {
 
 #[tokio::test]
 async fn clients_that_do_not_complete_the_handshake_are_disconnected() {
-    let folder = Folder::new();
-    folder.sign_catalog();
+    let directory = Directory::new();
+    directory.sign_catalog();
     let limits = HttpLimits { handshake_timeout: Duration::from_millis(100), ..HttpLimits::default() };
-    let served = served_with(&folder, limits).await;
+    let served = served_with(&directory, limits).await;
     let closed = async |start: &[u8]| {
         let mut stream = TcpStream::connect(&served.address).await.unwrap();
         stream.write_all(start).await.unwrap();
@@ -209,16 +210,16 @@ const HANDSHAKE_START: &[u8] = &[0x16, 3, 1, 2, 0];
 
 #[tokio::test]
 async fn a_public_listener_has_its_own_certificate_and_requests_none() {
-    let folder = Folder::new();
-    folder.sign("frontend", &["frontend.bazaar.internal"]);
-    let (certificate, key) = folder.sign("public", &["shop.example"]);
-    let config = TlsConfig { public_certificate: Some(certificate), public_key: Some(key), ..folder.config() };
+    let directory = Directory::new();
+    directory.sign("frontend", &["frontend.bazaar.internal"]);
+    let (certificate, key) = directory.sign("public", &["shop.example"]);
+    let config = TlsConfig { public_certificate: Some(certificate), public_key: Some(key), ..directory.config() };
     let tls = Tls::load(Some(&config), Identity::Frontend).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let listener = tls.public(listener);
     let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap().0, TIMEOUT).await };
-    let connector = folder.connector(None);
+    let connector = directory.connector(None);
     let (accepted, connected) = tokio::join!(accepting, connector.to_host(stream, "shop.example"));
     assert_eq!(accepted.unwrap().1, None);
     connected.unwrap();
@@ -226,16 +227,16 @@ async fn a_public_listener_has_its_own_certificate_and_requests_none() {
 
 #[tokio::test]
 async fn a_public_listener_rejects_requests_that_need_a_certificate() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let tls = Tls::load(Some(&directory.config()), Identity::Catalog).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let routes = tls.only(|_| true, Router::new().route("/publish", get(|| async { "published" })));
     let stop = CancellationToken::new();
     tokio::spawn(serve(tls.public(listener), routes, HttpLimits::default(), stop.clone()));
     let _stop = stop.drop_guard();
-    let caller = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
+    let caller = directory.connector(Some(directory.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
     let answer = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
     assert_eq!(answer.status(), 403);
     assert!(answer.text().await.unwrap().contains("only processes of this cluster"));
@@ -243,27 +244,27 @@ async fn a_public_listener_rejects_requests_that_need_a_certificate() {
 
 #[tokio::test]
 async fn valid_files_are_reloaded_and_open_connections_continue() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
-    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let connector = directory.connector(Some(directory.sign("operator", &["operator.bazaar.internal"])));
     let caller = connector.caller();
     let look = async || caller.http().get(caller.url(&served.address, "/look")).send().await.unwrap().status();
     assert_eq!(look().await, 200);
     // While only one of the two files is replaced, they do not match.
-    fs::write(folder.file("catalog.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    fs::write(directory.file("catalog.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok(), "the previous certificate is in use");
     // The listener is also reached as `localhost`, but only the new certificate has that name.
     let url = caller.url(served.address.replace("127.0.0.1", "localhost"), "/look");
     let by_name = async || connector.caller().http().get(&url).send().await.map(|_| (200, String::new()));
     // A matching pair, but of another process, is not loaded.
-    let (certificate, key) = folder.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1", "localhost"]);
-    fs::copy(certificate, folder.file("catalog.pem")).unwrap();
-    fs::copy(key, folder.file("catalog.key")).unwrap();
+    let (certificate, key) = directory.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1", "localhost"]);
+    fs::copy(certificate, directory.file("catalog.pem")).unwrap();
+    fs::copy(key, directory.file("catalog.key")).unwrap();
     served.tls.reload();
     assert_wrong_name(by_name().await);
-    folder.sign("catalog", &["catalog.bazaar.internal", "127.0.0.1", "localhost"]);
+    directory.sign("catalog", &["catalog.bazaar.internal", "127.0.0.1", "localhost"]);
     served.tls.reload();
     assert_eq!(look().await, 200, "open connections continue");
     assert!(by_name().await.is_ok(), "a valid pair is loaded");
@@ -271,11 +272,11 @@ async fn valid_files_are_reloaded_and_open_connections_continue() {
 
 #[tokio::test]
 async fn a_reload_gives_up_no_host() {
-    let folder = Folder::new();
-    folder.sign_catalog();
-    let served = served(&folder).await;
-    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
-    folder.sign("catalog", &["catalog.bazaar.internal", "192.0.2.1"]);
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let connector = directory.connector(Some(directory.sign("operator", &["operator.bazaar.internal"])));
+    directory.sign("catalog", &["catalog.bazaar.internal", "192.0.2.1"]);
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok());
     let warnings = bazaar_runtime::telemetry::warnings::all();
@@ -284,15 +285,15 @@ async fn a_reload_gives_up_no_host() {
 
 #[tokio::test]
 async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one() {
-    let [folder, other] = [Folder::new(), Folder::new()];
-    folder.sign_catalog();
+    let [directory, other] = [Directory::new(), Directory::new()];
+    directory.sign_catalog();
     other.sign_catalog();
-    let served = served(&folder).await;
-    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
-    folder.sign_until(2_001, "catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
+    let served = served(&directory).await;
+    let connector = directory.connector(Some(directory.sign("operator", &["operator.bazaar.internal"])));
+    directory.sign_until(2_001, "catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
     for foreign in [&[][..], &["catalog.pem", "catalog.key"], &["authority.pem"]] {
         for file in foreign {
-            fs::copy(other.file(file), folder.file(file)).unwrap();
+            fs::copy(other.file(file), directory.file(file)).unwrap();
         }
         served.tls.reload();
         assert!(get_path(&connector, &served, "/look").await.is_ok(), "{foreign:?}");
@@ -301,14 +302,14 @@ async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one
 
 #[tokio::test]
 async fn errors_name_the_wrong_file() {
-    let folder = Folder::new();
-    let refused = |process| format!("{:#}", Tls::load(Some(&folder.config()), process).unwrap_err());
+    let directory = Directory::new();
+    let refused = |process| format!("{:#}", Tls::load(Some(&directory.config()), process).unwrap_err());
     assert!(refused(Identity::Catalog).contains("cannot read") && refused(Identity::Catalog).contains("catalog.pem"));
-    folder.sign("catalog", &["frontend.bazaar.internal"]);
+    directory.sign("catalog", &["frontend.bazaar.internal"]);
     assert!(refused(Identity::Catalog).contains("is not for this process (catalog.bazaar.internal)"));
-    folder.sign("replica-1", &["replica-1.bazaar.internal", "replica-2.bazaar.internal"]);
+    directory.sign("replica-1", &["replica-1.bazaar.internal", "replica-2.bazaar.internal"]);
     assert!(refused(Identity::Replica(1)).contains("is not for this process"), "it names two processes");
-    fs::write(folder.file("authority.pem"), "").unwrap();
-    folder.sign_catalog();
+    fs::write(directory.file("authority.pem"), "").unwrap();
+    directory.sign_catalog();
     assert!(refused(Identity::Catalog).contains("no certificate in"));
 }

@@ -26,7 +26,7 @@ use super::restore::DraftDir;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, copy_folders, recorded_fault},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, copy_directories, recorded_fault},
         log_store::{
             salvaged::{SalvagedLog, synced_end},
             view::position,
@@ -58,13 +58,13 @@ impl StoppedReplica {
     /// replica's data directory of this format, or if it is in use. Damage is only noted in the field `damage`.
     fn open(path: &Path) -> Result<Self> {
         // The marker holds no data, so its loss must not keep a log from being read.
-        let has_lost_marker = path.join(LOG_FOLDER).is_dir() && !has_marker(path, DATA_KIND);
+        let has_lost_marker = path.join(LOG_DIRECTORY).is_dir() && !has_marker(path, DATA_KIND);
         let dir = if has_lost_marker {
             DataDir::lock_stopped(path)?
         } else {
             DataDir::open_stopped(path, DATA_KIND, DATA_FORMAT)?
         };
-        let log = SalvagedLog::open(&path.join(LOG_FOLDER));
+        let log = SalvagedLog::open(&path.join(LOG_DIRECTORY));
         let damage = damage_of(path, &log);
         let log = log.ok();
         // The log and the identity file both name the replica. Prefer the log, because it says whose acknowledgements
@@ -97,7 +97,7 @@ impl StoppedReplica {
 /// of opening it.
 fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
-        Err(_) if !data.join(LOG_FOLDER).exists() => Some("it has no Raft log".into()),
+        Err(_) if !data.join(LOG_DIRECTORY).exists() => Some("it has no Raft log".into()),
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
         Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
         // An intact log can be an old copy. The replica may have learned that from the leader.
@@ -129,7 +129,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
     let draft = DraftDir::begin(data)?;
 
-    let mut skipped = unnamed_subfolders(&named);
+    let mut skipped = unnamed_subdirectories(&named);
     let states = find_states(&sources, &mut skipped);
     let work = draft.path().join("replayed");
     // If no state is usable, nothing is copied and the replay begins with an empty state. That works if a log still
@@ -166,7 +166,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let mut newest = logs.iter().filter_map(|log| log.end).chain(committed).max();
     // What a damaged log has lost may have been acknowledged, unless an intact majority lacks it too.
     if !has_majority {
-        newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_FOLDER))).max());
+        newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_DIRECTORY))).max());
     }
     // A later entry once existed, but the replay did not reach it: no log has the entries in between.
     let lost_through = if newest > last_applied { newest.map(position) } else { None };
@@ -197,11 +197,11 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     Ok(Some(cluster))
 }
 
-/// Returns a hint for each folder `damaged-N` inside the `named` directories that the operator has not named too. Such
-/// folders are read only on request, because they may hold wrong orders.
-fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
+/// Returns a hint for each directory `damaged-N` inside the `named` directories that the operator has not named too. Such
+/// directories are read only on request, because they may hold wrong orders.
+fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
-        named.iter().flat_map(|data| copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
+        named.iter().flat_map(|data| copy_directories(data)).filter(|path| path.exists() && !named.contains(path));
     unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
 }
 

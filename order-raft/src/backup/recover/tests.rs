@@ -82,7 +82,7 @@ impl Disks {
     fn write(&self, cluster: &str, id: RaftId, log: &Log, purged: Option<usize>) -> PathBuf {
         let root = TempDir::new_in(self.0.path()).unwrap().keep();
         drop(DataDir::open(&root, DATA_KIND, DATA_FORMAT).unwrap());
-        let mut store = LogStore::open(&root.join(LOG_FOLDER), |fault| panic!("{fault}")).unwrap();
+        let mut store = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
         block_on(store.claim(&LogOwner { cluster_id: cluster.into(), id })).unwrap();
         for entry in &log.0 {
             block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
@@ -106,8 +106,8 @@ impl Disks {
     /// Recovers, and checks that the result has the same rows as a replica that has applied `expected`.
     fn recovers(&self, directories: &[&PathBuf], expected: &Log) -> Recovered {
         let recovered = self.recover(directories).unwrap();
-        let folder = TempDir::new().unwrap();
-        let model = ReplicatedState::open(folder.path()).unwrap();
+        let directory = TempDir::new().unwrap();
+        let model = ReplicatedState::open(directory.path()).unwrap();
         model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
         let new = ReplicatedState::open(&self.path("new/replica-1")).unwrap();
         assert!(
@@ -125,9 +125,9 @@ impl Disks {
 }
 
 /// Content, number of hard links and time of the last change of each file.
-fn files(folder: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
+fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
     let mut all = BTreeMap::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         let found = path.metadata().unwrap();
         if found.is_dir() {
             all.extend(files(&path));
@@ -139,9 +139,9 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
 }
 
 /// Flips a bit of `text` in every file that contains it.
-fn damage(folder: &Path, text: &str) {
+fn damage(directory: &Path, text: &str) {
     let mut found = 0;
-    for (path, (mut bytes, ..)) in files(folder) {
+    for (path, (mut bytes, ..)) in files(directory) {
         if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
             bytes[at] ^= 1;
             fs::write(path, bytes).unwrap();
@@ -278,7 +278,7 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     let damaged = disks.purged(1, &log, 6);
     let intact = disks.purged(2, &log, 3);
     // Opening the log again moves its entries from the write-ahead log to tables.
-    drop(LogStore::open(&damaged.join(LOG_FOLDER), |_| {}).unwrap());
+    drop(LogStore::open(&damaged.join(LOG_DIRECTORY), |_| {}).unwrap());
     fs::remove_dir_all(damaged.join("snapshots")).unwrap();
     // Creating databases takes most of the time. So the expected rows are computed once, and the new cluster has one replica.
     disks.recovers(&[&intact], &log);

@@ -57,20 +57,20 @@ async fn one_link_too_many_is_refused() {
 async fn a_snapshot_of_more_chunks_than_may_be_in_flight_arrives_as_it_was_sent() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let folder = tempfile::TempDir::new().unwrap();
+    let directory = tempfile::TempDir::new().unwrap();
     // No two chunks are equal, because the length of this pattern is prime.
     let pattern = Vec::from_iter(0..251_u8);
     let sizes = [("a", 0), ("b", (CHUNKS_IN_FLIGHT_MAX + 1) * CHUNK_BYTES + 1), ("c", CHUNK_BYTES), ("d", 1), ("e", 0)];
     let sent = BTreeMap::from(
         sizes.map(|(name, bytes)| (name.to_owned(), pattern.repeat(bytes / pattern.len() + 1)[..bytes].to_vec())),
     );
-    sent.iter().for_each(|(name, content)| std::fs::write(folder.path().join(name), content).unwrap());
+    sent.iter().for_each(|(name, content)| std::fs::write(directory.path().join(name), content).unwrap());
     let vote = Vote::new_committed(3, FIRST);
-    let snapshot = Snapshot { meta: meta(), snapshot: SnapshotDir { path: folder.path().into() } };
+    let snapshot = Snapshot { meta: meta(), snapshot: SnapshotDir { path: directory.path().into() } };
     let response = server.client().await.full_snapshot(vote, snapshot, future::pending(), option()).await.unwrap();
     assert_eq!(response.vote, vote);
     assert!(*peer.installed.lock() == [(meta(), sent)]);
-    eventually("the received files are deleted", || server.incoming_folders() == 0).await;
+    eventually("the received files are deleted", || server.incoming_directories() == 0).await;
 }
 
 #[tokio::test]

@@ -169,9 +169,9 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     const DROPPED: usize = 100;
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let folder = tempfile::TempDir::new().unwrap();
-    let log = LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
-    let state = StateMachine::new(ReplicatedState::open(folder.path()).unwrap());
+    let directory = tempfile::TempDir::new().unwrap();
+    let log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+    let state = StateMachine::new(ReplicatedState::open(directory.path()).unwrap());
     // Without heartbeats, which have no entries either, the leader's lease must outlast the test.
     let config = openraft::Config {
         enable_heartbeat: false,
@@ -286,21 +286,21 @@ async fn a_broken_connection_fails_its_calls_and_is_opened_again() {
     server.stop().await;
 }
 
-fn snapshot_folder() -> (tempfile::TempDir, SnapshotDir) {
-    let folder = tempfile::TempDir::new().unwrap();
+fn snapshot_directory() -> (tempfile::TempDir, SnapshotDir) {
+    let directory = tempfile::TempDir::new().unwrap();
     let pattern: Vec<u8> = (0..3_000_u32).map(|i| i.to_le_bytes()[i as usize % 3]).collect();
     for (name, content) in [("000012.sst", pattern.as_slice()), ("CURRENT", b"MANIFEST-1\n"), ("empty", b"")] {
-        std::fs::write(folder.path().join(name), content).unwrap();
+        std::fs::write(directory.path().join(name), content).unwrap();
     }
-    let dir = SnapshotDir { path: folder.path().to_owned() };
-    (folder, dir)
+    let dir = SnapshotDir { path: directory.path().to_owned() };
+    (directory, dir)
 }
 
 #[tokio::test]
 async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let (_folder, dir) = snapshot_folder();
+    let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
     let check = Arc::new(|path: &std::path::Path| Err(anyhow::anyhow!("{} is damaged", path.display())));
     let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
@@ -331,7 +331,7 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
 #[tokio::test]
 async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_accepted() {
     let server = TestServer::start(TestPeer::answering()).await;
-    let (_folder, dir) = snapshot_folder();
+    let (_directory, dir) = snapshot_directory();
     let reported = Arc::new(Mutex::new(Vec::new()));
     let reports = Arc::clone(&reported);
     let peers = peers(FIRST, CLUSTER);
@@ -340,7 +340,7 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let vote = Vote::new_committed(3, FIRST);
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
-    // A file in place of the folder makes the peer reject the snapshot.
+    // A file in place of the directory makes the peer reject the snapshot.
     let incoming = server.incoming.path();
     std::fs::remove_dir_all(incoming).unwrap();
     std::fs::write(incoming, "").unwrap();
@@ -366,7 +366,7 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
 async fn a_cancelled_snapshot_is_not_sent() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let (_folder, dir) = snapshot_folder();
+    let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
     let cancel = future::ready(ReplicationClosed::new("no longer the leader"));
     let result = server.client().await.full_snapshot(Vote::new_committed(3, FIRST), snapshot, cancel, option()).await;
@@ -377,11 +377,11 @@ async fn a_cancelled_snapshot_is_not_sent() {
 /// Offers a snapshot of one file with the content `abcd`.
 async fn offer(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let connection = offer_more(server).await;
-    assert_eq!(server.incoming_folders(), 1);
+    assert_eq!(server.incoming_directories(), 1);
     connection
 }
 
-/// The same, while the folder of an earlier snapshot may still exist.
+/// The same, while the directory of an earlier snapshot may still exist.
 async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let connection = snapshot_connection(server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];
@@ -404,7 +404,7 @@ async fn assert_rejected<T: std::fmt::Debug>(
 ) {
     let error = answer.unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
-    eventually("the received files are deleted", || server.incoming_folders() == 0).await;
+    eventually("the received files are deleted", || server.incoming_directories() == 0).await;
     assert!(peer.installed.lock().is_empty());
 }
 
@@ -439,12 +439,12 @@ async fn an_interrupted_transfer_is_deleted() {
     let connection = offer(&server).await;
     call(&connection, |caller| ToPeer::SnapshotChunk("ab".into(), caller)).await.unwrap();
     drop(connection);
-    eventually("the received files are deleted", || server.incoming_folders() == 0).await;
+    eventually("the received files are deleted", || server.incoming_directories() == 0).await;
     assert!(peer.installed.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_manifest_with_a_path_outside_the_folder_is_rejected() {
+async fn a_manifest_with_a_path_outside_the_directory_is_rejected() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let connection = snapshot_connection(&server).await;
@@ -467,11 +467,11 @@ async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfe
 
 #[tokio::test]
 async fn incomplete_snapshots_are_deleted_at_the_start() {
-    let folder = tempfile::TempDir::new().unwrap();
-    std::fs::create_dir(folder.path().join("incoming-7")).unwrap();
-    std::fs::write(folder.path().join("incoming-7/file"), b"ab").unwrap();
-    super::snapshot_receive::IncomingRoot::new(folder.path().to_owned()).clear().unwrap();
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    let directory = tempfile::TempDir::new().unwrap();
+    std::fs::create_dir(directory.path().join("incoming-7")).unwrap();
+    std::fs::write(directory.path().join("incoming-7/file"), b"ab").unwrap();
+    super::snapshot_receive::IncomingRoot::new(directory.path().to_owned()).clear().unwrap();
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]

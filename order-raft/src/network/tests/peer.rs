@@ -176,7 +176,7 @@ impl TestServer {
     }
 
     /// The number of snapshots that are being received.
-    pub(super) fn incoming_folders(&self) -> usize {
+    pub(super) fn incoming_directories(&self) -> usize {
         fs::read_dir(self.incoming.path()).unwrap().count()
     }
 }

@@ -34,11 +34,11 @@ async fn promises_to_earlier_leaders_are_read_after_raft_has_seen_the_new_term()
 /// Raft purges its log after the installation, and these files are then the only copy.
 #[test]
 fn a_received_snapshot_is_synced_before_it_counts_as_complete() {
-    let folder = tempfile::TempDir::new().unwrap();
+    let directory = tempfile::TempDir::new().unwrap();
     let files = vec![SnapshotFile { name: "file".into(), bytes: 0, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    let incoming = IncomingSnapshot::begin(&IncomingRoot::new(folder.path().into()), offer).unwrap();
+    let incoming = IncomingSnapshot::begin(&IncomingRoot::new(directory.path().into()), offer).unwrap();
     // The sync cannot open this link. The verification would reject it too, but as invalid data.
-    std::os::unix::fs::symlink("nowhere", folder.path().join("incoming-1/link")).unwrap();
+    std::os::unix::fs::symlink("nowhere", directory.path().join("incoming-1/link")).unwrap();
     assert_eq!(incoming.finish().unwrap_err().kind(), std::io::ErrorKind::NotFound);
 }

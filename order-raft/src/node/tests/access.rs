@@ -44,15 +44,15 @@ struct Guarded {
     service: SocketAddr,
     admin: SocketAddr,
     tls: TlsConfig,
-    _folder: TempDir,
+    _directory: TempDir,
     _cluster: Option<Cluster>,
 }
 
 impl Guarded {
     fn credentials() -> (TempDir, TlsConfig, Tls, Auth) {
-        let folder = TempDir::new().unwrap();
-        let file = |name: &str| folder.path().join(name).display().to_string();
-        certificates::write(folder.path(), PROCESSES.into_iter().chain([Replica(LEADER)])).unwrap();
+        let directory = TempDir::new().unwrap();
+        let file = |name: &str| directory.path().join(name).display().to_string();
+        certificates::write(directory.path(), PROCESSES.into_iter().chain([Replica(LEADER)])).unwrap();
         let config = TlsConfig {
             authority: file("authority.pem"),
             certificate: file("{process}.pem"),
@@ -64,27 +64,27 @@ impl Guarded {
         let entry = |scope| format!("[[token]]\nname = {scope:?}\nhash = {:?}\nscopes = [{scope:?}]\n", hash(scope));
         fs::write(file("tokens.toml"), ["read", "trade", "manage", "admin"].map(entry).concat()).unwrap();
         let auth = Auth::load(Some(&AuthConfig { tokens: file("tokens.toml"), anonymous_reads: true })).unwrap();
-        (folder, config, tls, auth)
+        (directory, config, tls, auth)
     }
 
     /// The listeners of a replica that waits to join a cluster.
     async fn joining() -> Self {
-        let (folder, config, tls, auth) = Self::credentials();
+        let (directory, config, tls, auth) = Self::credentials();
         let listeners = Listeners { service: listen().await, peers: listen().await, admin: listen().await };
         let [service, admin] = [&listeners.service, &listeners.admin].map(|it| it.local_addr().unwrap());
-        let data = folder.path().to_owned();
+        let data = directory.path().to_owned();
         let identity = Identity::establish(&data, LEADER, None).unwrap();
         tokio::spawn(
             async move { joining::wait(&listeners, &tls, &auth, identity, data, &CancellationToken::new()).await },
         );
-        Self { service, admin, tls: config, _folder: folder, _cluster: None }
+        Self { service, admin, tls: config, _directory: directory, _cluster: None }
     }
 
     /// A second pair of listeners of a leader.
     async fn start() -> Self {
         let cluster = Cluster::start(0).await;
         cluster.release(u64::MAX);
-        let (folder, config, tls, auth) = Self::credentials();
+        let (directory, config, tls, auth) = Self::credentials();
         let node = &cluster.node;
         let shown = Admin {
             node: Arc::clone(node),
@@ -102,7 +102,7 @@ impl Guarded {
         };
         let service = start(service::routes(Arc::clone(node), &tls, CancellationToken::new())).await;
         let admin = start(admin::routes(shown, &tls, &auth)).await;
-        Self { service, admin, tls: config, _folder: folder, _cluster: Some(cluster) }
+        Self { service, admin, tls: config, _directory: directory, _cluster: Some(cluster) }
     }
 
     fn client(&self, process: Process) -> Caller {

@@ -129,7 +129,7 @@ impl Follower {
         id: RaftId,
         listener: TcpListener,
         config: &ClusterConfig,
-        (folder, empty): &(PathBuf, Arc<ReplicatedState>),
+        (directory, empty): &(PathBuf, Arc<ReplicatedState>),
     ) -> Self {
         let address = listener.local_addr().unwrap();
         let answers = watch::Sender::new(Answers::All);
@@ -140,7 +140,7 @@ impl Follower {
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(|_| {}),
-            incoming: folder.join("incoming"),
+            incoming: directory.join("incoming"),
             on_event: Arc::new(|_, _| {}),
         };
         tokio::spawn(serve_peers(listener.into(), server, CancellationToken::new()));

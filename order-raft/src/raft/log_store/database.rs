@@ -81,9 +81,9 @@ impl Database {
 
     /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
     pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
-        // Check for the folder first, because RocksDB would create a missing one even when it opens read-only.
+        // Check for the directory first, because RocksDB would create a missing one even when it opens read-only.
         if !path.try_exists()? {
-            return Err(damaged(path, "the folder is missing").into());
+            return Err(damaged(path, "the directory is missing").into());
         }
         let mut options = database_options();
         options.set_wal_recovery_mode(mode);
@@ -415,13 +415,13 @@ mod tests {
     #[test]
     fn a_log_with_one_entry_takes_little_disk_space() {
         use std::os::unix::fs::MetadataExt;
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::open(directory.path()).unwrap();
         let mut changes = LogBatch::default();
         database.put_entry(&mut changes, &blank(1, 1));
         database.write(changes).unwrap();
         database.sync().unwrap();
-        let files = std::fs::read_dir(folder.path()).unwrap();
+        let files = std::fs::read_dir(directory.path()).unwrap();
         let allocated: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
         assert!(allocated < 2 * WRITE_BUFFER_BYTES as u64, "{allocated} bytes");
     }

@@ -70,10 +70,10 @@ impl FileWatch {
     }
 }
 
-/// The numbers of the files `NUMBER.log` in `folder`; `None` if the folder cannot be listed.
-fn write_ahead_files(folder: &Path) -> Option<BTreeSet<u64>> {
+/// The numbers of the files `NUMBER.log` in `directory`; `None` if the directory cannot be listed.
+fn write_ahead_files(directory: &Path) -> Option<BTreeSet<u64>> {
     let mut numbers = BTreeSet::new();
-    for file in fs::read_dir(folder).ok()? {
+    for file in fs::read_dir(directory).ok()? {
         let name = file.ok()?.file_name();
         numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
     }
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn entries_survive_the_deletion_of_the_write_ahead_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("raft");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("raft");
         let db = Arc::new(Database::open(&path).unwrap());
         let mut watch = FileWatch::new(&db);
         for index in 0..4 {

@@ -66,8 +66,8 @@ mod tests {
     /// Returns the purged entry, the last entry and the term after a restart. The log has the entries 0 to 5 of term 2,
     /// and knows that those up to 2 are committed.
     fn after_meeting(last: LogId) -> io::Result<(Option<LogId>, Option<LogId>, u64)> {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let open = || LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
         let own = RaftId::initial(1);
         let mut log = open();
         block_on(async {

@@ -13,7 +13,7 @@ use super::{
     view::{entry_view, position},
 };
 use crate::raft::{
-    data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER},
+    data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY},
     types::{Entry, LogId, Vote},
 };
 
@@ -25,8 +25,8 @@ pub fn read(
     limit: u64,
     applied: fn(&Path) -> Result<Option<LogId>>,
 ) -> Result<StoppedLog> {
-    let folder = DataDir::open_stopped(data, DATA_KIND, DATA_FORMAT)?;
-    let db = Database::open_read_only(&folder.path().join(LOG_FOLDER))?;
+    let directory = DataDir::open_stopped(data, DATA_KIND, DATA_FORMAT)?;
+    let db = Database::open_read_only(&directory.path().join(LOG_DIRECTORY))?;
     let owner: Option<LogOwner> = db.meta_record(OWNER)?;
     let vote: Option<Vote> = db.meta_record(VOTE)?;
     let purged: Option<LogId> = db.meta_record(PURGED)?;
@@ -108,9 +108,9 @@ mod tests {
 
     /// The data directory of a replica with the entries 0 to 9, of which 0 to 3 are purged.
     fn replica() -> TempDir {
-        let folder = TempDir::new().unwrap();
-        drop(DataDir::open(folder.path(), DATA_KIND, DATA_FORMAT).unwrap());
-        let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
+        let directory = TempDir::new().unwrap();
+        drop(DataDir::open(directory.path(), DATA_KIND, DATA_FORMAT).unwrap());
+        let db = Database::open(&directory.path().join(LOG_DIRECTORY)).unwrap();
         let mut changes = LogBatch::default();
         for entry in (0..9).map(trade).chain([blank(3, 9)]) {
             db.put_entry(&mut changes, &entry);
@@ -122,12 +122,12 @@ mod tests {
         db.put_meta(&mut changes, OWNER, &LogOwner { cluster_id: "c".into(), id: RaftId::initial(1) });
         db.write(changes).unwrap();
         db.sync().unwrap();
-        folder
+        directory
     }
 
-    fn content(folder: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
+    fn content(directory: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
         let mut files = BTreeMap::new();
-        for entry in fs::read_dir(folder).unwrap() {
+        for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 files.extend(content(&path));
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn reading_a_stopped_log_changes_no_file() {
-        let folder = replica();
-        let before = content(folder.path());
-        let log = read(folder.path(), None, 3).unwrap();
+        let directory = replica();
+        let before = content(directory.path());
+        let log = read(directory.path(), None, 3).unwrap();
         assert_eq!(indexes(&log), [7, 8, 9]);
         assert_eq!((log.first, log.last, log.unreadable()), (Some(4), Some(9), 0));
         assert_eq!(log.purged, Some(LogPosition { term: 2, index: 3 }));
@@ -167,22 +167,22 @@ mod tests {
             entry.items,
             [json!({ "key": "k7", "name": "BoarCo", "side": "buy", "quantity": 3, "text": "buy 3 BoarCo" })]
         );
-        assert_eq!(indexes(&read(folder.path(), Some(0), 2).unwrap()), [4, 5], "the log begins after the purge");
-        assert_eq!(indexes(&read(folder.path(), Some(9), 2).unwrap()), [0_u64; 0]);
-        assert!(before == content(folder.path()), "a file was changed");
+        assert_eq!(indexes(&read(directory.path(), Some(0), 2).unwrap()), [4, 5], "the log begins after the purge");
+        assert_eq!(indexes(&read(directory.path(), Some(9), 2).unwrap()), [0_u64; 0]);
+        assert!(before == content(directory.path()), "a file was changed");
     }
 
     #[test]
     fn damaged_and_missing_entries_do_not_hide_later_ones() {
-        let folder = replica();
-        let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
+        let directory = replica();
+        let db = Database::open(&directory.path().join(LOG_DIRECTORY)).unwrap();
         let mut changes = LogBatch::default();
         db.delete_entries(&mut changes, 5, 6);
         db.write(changes).unwrap();
         db.put_raw(7, b"\x01nonsense");
         db.sync().unwrap();
         drop(db);
-        let log = read(folder.path(), Some(4), 5).unwrap();
+        let log = read(directory.path(), Some(4), 5).unwrap();
         assert_eq!((indexes(&log), log.unreadable()), (vec![5, 6, 7, 8, 9], 2));
         let error = |at: usize| match &log.entries[at] {
             StoppedEntry::Unreadable { error, .. } => error.clone(),
@@ -194,10 +194,10 @@ mod tests {
 
     #[test]
     fn only_the_data_directory_of_a_stopped_replica_is_read() {
-        let refused = |folder: &Path| format!("{:#}", read(folder, None, 1).unwrap_err());
-        let folder = replica();
-        let held = DataDir::open(folder.path(), DATA_KIND, DATA_FORMAT).unwrap();
-        assert!(refused(folder.path()).contains("is in use by a running process"));
+        let refused = |directory: &Path| format!("{:#}", read(directory, None, 1).unwrap_err());
+        let directory = replica();
+        let held = DataDir::open(directory.path(), DATA_KIND, DATA_FORMAT).unwrap();
+        assert!(refused(directory.path()).contains("is in use by a running process"));
         drop(held);
         let other = TempDir::new().unwrap();
         assert!(refused(other.path()).contains("is not a data directory"));

@@ -27,7 +27,7 @@ fn ann() -> AccountId {
 /// Basket 1 has bought 3 A and 2 B as orders 1 and 2, basket 2 holds the same, and order 3 has returned 1 A. Returns the
 /// problems after `spoil`.
 fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let basket = |text, hold_seconds| {
         let lines = vec![trade("k", "A", Side::Buy, 3).line(), trade("k", "B", Side::Buy, 2).line()];

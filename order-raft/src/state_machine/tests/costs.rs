@@ -58,13 +58,13 @@ fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation 
 
 /// Basket 1 is confirmed, and the baskets 2 to 4 are held.
 fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &Command::new((0..BASKET_LINES_MAX).map(|line| listing(&stock(line), 100)).collect()));
     let holds = ["a", "b", "c"].map(|text| basket(text, 1, Some(60)));
     let baskets = [basket("bought", 1, None), basket("rejected", 1_000, None)].into_iter().chain(holds);
     apply(&state, 2, &Command::new(baskets.collect()));
     while state.flush_db().and_then(|_| state.extend_index()).unwrap() {}
-    (folder, state)
+    (directory, state)
 }
 
 fn operations() -> Vec<(&'static str, Operation)> {
@@ -148,7 +148,7 @@ pub(super) fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
 
 #[test]
 fn no_request_costs_more_than_its_weight() {
-    let (_folder, state) = prepared();
+    let (_directory, state) = prepared();
     let [read, ..] = cost(&state, || state.inventory().unwrap().stocks.len());
     assert!(read > 0, "this build of RocksDB does not count what it reads");
     let mut table =
@@ -180,7 +180,7 @@ fn no_request_costs_more_than_its_weight() {
 /// These requests have no body to speak of, and each new key makes them count again.
 #[test]
 fn a_short_request_that_can_be_repeated_adds_little_to_the_disk() {
-    let (_folder, state) = prepared();
+    let (_directory, state) = prepared();
     let run = |operations| apply(&state, state.applied_index() + 1, &Command::new(operations));
     let stored =
         || state.flush_db().unwrap().dump().unwrap().iter().map(|row| row.0.len() + row.1.len()).sum::<usize>();

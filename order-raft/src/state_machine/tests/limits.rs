@@ -157,7 +157,7 @@ fn a_page_of_events_ends_when_it_is_large_and_the_next_one_continues_there() {
 
 #[test]
 fn pages_of_changed_stocks_have_every_change_once() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     let names = list_many(&state, 2 * QUERY_CHANGES_MAX + 1, QUERY_CHANGES_MAX / 2);
     let found = pages(0, |after| {
         let (page, shown) = query(&state, StocksChangedAfter(after));
@@ -231,7 +231,7 @@ fn a_page_of_holds_ends_when_it_has_many_lines_and_the_next_one_continues_there(
 
 #[tokio::test]
 async fn more_entries_than_one_batch_are_all_applied_in_order() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     // There are enough orders for several stored digests too.
     let last = 2 + 2 * DIGEST_EVERY_ORDERS.max(APPLY_ENTRIES_MAX as u64);
@@ -269,19 +269,19 @@ fn changes_are_written_when_many_have_gathered_and_none_is_lost() {
 
 #[test]
 fn copies_and_scrubs_that_take_several_steps_miss_no_row() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(bulky_trades()));
     let db = state.flush_db().unwrap();
     let rows = db.dump().unwrap();
 
     // On a file system without hard links, checkpoints are such copies.
-    let copy = folder.path().join("copy");
+    let copy = directory.path().join("copy");
     db.copy_rows(&copy).unwrap();
     assert!(StateDb::open_read_only(&copy).unwrap().dump().unwrap() == rows);
     assert_eq!(StateDb::position_in(&copy).unwrap(), state.position());
 
-    let salvaged = StateDb::open(&folder.path().join("salvaged"), Faults::new(None)).unwrap();
+    let salvaged = StateDb::open(&directory.path().join("salvaged"), Faults::new(None)).unwrap();
     salvage::assemble(&db, &[], &salvaged).unwrap();
     assert!(salvaged.dump().unwrap() == rows);
 

@@ -76,20 +76,20 @@ fn listed() -> Command {
 }
 
 fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
-    let folder = tempfile::tempdir().unwrap();
-    let state = ReplicatedState::open(folder.path()).unwrap();
-    (folder, state)
+    let directory = tempfile::tempdir().unwrap();
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    (directory, state)
 }
 
-/// Like [`open`], for a state that spawned tasks still use when the test returns. The folder is deleted only when the
-/// test's thread ends, after its runtime. RocksDB pauses for a second if it has to close a database without a folder.
+/// Like [`open`], for a state that spawned tasks still use when the test returns. The directory is deleted only when the
+/// test's thread ends, after its runtime. RocksDB pauses for a second if it has to close a database without a directory.
 pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
     thread_local! {
-        static FOLDERS: RefCell<Vec<tempfile::TempDir>> = const { RefCell::new(Vec::new()) };
+        static DIRECTORIES: RefCell<Vec<tempfile::TempDir>> = const { RefCell::new(Vec::new()) };
     }
-    let (folder, state) = open();
-    let path = folder.path().to_owned();
-    FOLDERS.with_borrow_mut(|folders| folders.push(folder));
+    let (directory, state) = open();
+    let path = directory.path().to_owned();
+    DIRECTORIES.with_borrow_mut(|directories| directories.push(directory));
     (path, state)
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn indexed_orders(state: &ReplicatedState) -> u64 {
 
 #[test]
 fn a_key_with_quotes_or_spaces_is_stored_and_found_without_them() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let buys = ["\"new\"", " new", "new"].map(|key| trade(key, "A", Side::Buy, 2));
     let outcomes = apply(&state, 2, &Command::new(buys.to_vec())).into_iter().map(|decision| decision.outcome());
@@ -157,30 +157,30 @@ fn a_key_with_quotes_or_spaces_is_stored_and_found_without_them() {
 
 #[test]
 fn an_order_keeps_its_time_and_reference() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let time = Timestamp::from_millis(1_700_000_000_123);
     let reference = Reference::new("cart 17").ok();
     {
-        let state = ReplicatedState::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(directory.path()).unwrap();
         apply(&state, 1, &listed());
         let buy = Command::new(vec![Trade { reference: reference.clone(), ..trade("k", "A", Side::Buy, 1) }]);
         let decisions = apply(&state, 2, &Command { time, ..buy });
         assert!(matches!(decisions[..], [Decision::Ordered { time: found, .. }] if found == time));
     }
-    let order = query(&ReplicatedState::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
+    let order = query(&ReplicatedState::open(directory.path()).unwrap(), OrderByNumber(1)).0.unwrap();
     assert_eq!((order.time, order.record.reference), (time, reference));
 }
 
 #[test]
 fn the_state_survives_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (inventory, totals) = {
-        let state = ReplicatedState::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(directory.path()).unwrap();
         apply(&state, 1, &listed());
         apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
         (state.inventory().unwrap(), state.totals())
     };
-    let state = ReplicatedState::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(directory.path()).unwrap();
     assert_eq!((state.inventory().unwrap(), state.totals()), (inventory, totals));
     assert_eq!(state.applied_index(), 2);
     let (found, log_index) = query(&state, OutcomeByKey(key("k")));
@@ -191,7 +191,7 @@ fn the_state_survives_a_restart() {
 
 #[test]
 fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     // Clients sold more than was listed, so the listed quantity becomes negative.
     apply(&state, 2, &Command::new(vec![trade("sell", "B", Side::Sell, 90)]));
@@ -200,7 +200,7 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     let removed = apply(&state, 3, &change("remove", ListingChange::Remove));
     assert_eq!(removed, [Decision::Fresh(Outcome::Listed { stock_version: 3, shortfall: 0 })]);
     drop(state);
-    let state = ReplicatedState::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(directory.path()).unwrap();
     let not_found = [Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound))];
     assert_eq!(apply(&state, 4, &Command::new(vec![trade("buy", "B", Side::Buy, 1)])), not_found);
     assert_eq!(apply(&state, 5, &change("again", ListingChange::Remove)), not_found);
@@ -235,11 +235,11 @@ proptest! {
         for (index, chunk) in (2..).zip(trades.chunks(entry_size)) {
             entries.push(entry(index, &Command::new(chunk.to_vec())));
         }
-        let (_single_folder, single) = open();
+        let (_single_directory, single) = open();
         for entry in &entries {
             single.apply(&[entry]).unwrap();
         }
-        let (_batched_folder, batched) = open();
+        let (_batched_directory, batched) = open();
         for chunk in entries.chunks(batch) {
             batched.apply(&chunk.iter().collect::<Vec<_>>()).unwrap();
         }
@@ -296,10 +296,10 @@ mod openraft_suite {
 
     impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Builder {
         async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-            let folder = tempfile::tempdir().unwrap();
-            let log = LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
-            let state = ReplicatedState::open(folder.path()).unwrap();
-            Ok((folder, log, StateMachine::new(state)))
+            let directory = tempfile::tempdir().unwrap();
+            let log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+            let state = ReplicatedState::open(directory.path()).unwrap();
+            Ok((directory, log, StateMachine::new(state)))
         }
     }
 
@@ -312,12 +312,12 @@ mod openraft_suite {
 #[test]
 fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     let with_buys = |quantities: &[u64]| {
-        let (folder, state) = open();
+        let (directory, state) = open();
         apply(&state, 1, &listed());
         for (index, quantity) in (2..).zip(quantities) {
             apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, *quantity)]));
         }
-        (state, folder)
+        (state, directory)
     };
     // A buy of 999 is rejected.
     let own = with_buys(&[1, 2, 999]);
@@ -342,10 +342,10 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
 
 #[test]
 fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_damaged() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     state.inner.write().state.version = version::NEWEST + 1;
     drop(state);
-    let error = ReplicatedState::open(folder.path()).unwrap_err().to_string();
+    let error = ReplicatedState::open(directory.path()).unwrap_err().to_string();
     assert!(error.ends_with("upgrade it"), "{error}");
 }

@@ -12,20 +12,20 @@ use super::*;
 /// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
 pub(super) struct Shop {
     pub(super) state: Arc<ReplicatedState>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     pub(super) now_ms: u64,
 }
 
 impl Shop {
     pub(super) fn new() -> Self {
-        let (folder, state) = open();
+        let (directory, state) = open();
         apply(&state, 1, &listed());
-        Self { state, folder, now_ms: 1_000_000 }
+        Self { state, directory, now_ms: 1_000_000 }
     }
 
     pub(super) fn restarted(self) -> Self {
         drop(self.state);
-        Self { state: ReplicatedState::open(self.folder.path()).unwrap(), ..self }
+        Self { state: ReplicatedState::open(self.directory.path()).unwrap(), ..self }
     }
 
     pub(super) fn key(&self) -> IdempotencyKey {

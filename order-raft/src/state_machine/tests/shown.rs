@@ -94,7 +94,7 @@ fn log() -> Vec<Operation> {
 fn each_kind_of_query_reports_the_entry_that_last_changed_its_result() {
     let queries = queries();
     assert_eq!(queries.iter().map(kind).collect::<BTreeSet<_>>().len(), costs::variants::<Query>());
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     let mut last: Vec<_> = queries.iter().map(|query| (state.read(query).unwrap().0, 0)).collect();
     for (index, operation) in (1..).zip(log()) {
         apply(&state, index, &Command::new(vec![operation]));
@@ -114,7 +114,7 @@ fn each_kind_of_query_reports_the_entry_that_last_changed_its_result() {
 #[test]
 fn a_query_reports_an_entry_that_is_applied_while_it_runs() {
     let queries = queries();
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     for (index, operation) in (1..).zip(log()) {
         let before: Vec<_> = queries.iter().map(|query| state.read(query).unwrap().0).collect();
         let started = Barrier::new(queries.len() + 1);
@@ -144,7 +144,7 @@ fn a_query_reports_an_entry_that_is_applied_while_it_runs() {
 
 #[test]
 fn decisions_without_a_log_entry_report_the_last_applied_entry() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     for (index, operation) in (1..).zip(log()) {
         let outcome = apply(&state, index, &Command::new(vec![operation.clone()]))[0].outcome().unwrap();
         assert_eq!(state.decide_without_log(&[operation]).unwrap(), (vec![Some(Decision::Replayed(outcome))], index));

@@ -10,16 +10,16 @@ fn assert_fault(fault: &Fault, kind: FaultKind, reason: &str) {
 
 #[test]
 fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     for index in 2..40 {
         apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
     }
     let (position, path) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
-    let (other_folder, other) = open();
+    let (other_directory, other) = open();
     apply(&other, 1, &Command::new(vec![listing("OLD", 1)]));
-    let received = other_folder.path().join("received");
-    copy_folder(&path, &received);
+    let received = other_directory.path().join("received");
+    copy_directory(&path, &received);
     other.install(&received, position.last_applied).unwrap();
     assert_eq!(other.flush_db().unwrap().dump().unwrap(), state.flush_db().unwrap().dump().unwrap());
     assert_eq!(other.totals(), state.totals());
@@ -27,7 +27,7 @@ fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
     assert!(matches!(apply(&other, 40, &replay)[0], Decision::Replayed(_)), "the snapshot contains outcomes");
     drop(other);
     assert_eq!(
-        ReplicatedState::open(other_folder.path()).unwrap().applied_index(),
+        ReplicatedState::open(other_directory.path()).unwrap().applied_index(),
         40,
         "the installed state is durable"
     );
@@ -35,9 +35,9 @@ fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
 
 #[tokio::test]
 async fn a_failed_snapshot_is_retried_until_it_succeeds() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
-    let obstacle = folder.path().join("snapshots/draft");
+    let obstacle = directory.path().join("snapshots/draft");
     std::fs::write(&obstacle, "").unwrap();
     let mut builder = adapter::StateMachine::new(Arc::clone(&state));
     let building = tokio::spawn(async move { builder.build_snapshot().await.unwrap().meta.last_log_id });
@@ -52,30 +52,30 @@ async fn a_failed_snapshot_is_retried_until_it_succeeds() {
 
 #[tokio::test]
 async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let sent = adapter::StateMachine::new(state).build_snapshot().await.unwrap();
-    let (folder, other) = open();
-    let received = SnapshotDir { path: folder.path().join("received") };
-    copy_folder(&sent.snapshot.path, &received.path);
-    std::fs::write(folder.path().join("snapshots/draft"), "").unwrap();
+    let (directory, other) = open();
+    let received = SnapshotDir { path: directory.path().join("received") };
+    copy_directory(&sent.snapshot.path, &received.path);
+    std::fs::write(directory.path().join("snapshots/draft"), "").unwrap();
     let mut machine = adapter::StateMachine::new(Arc::clone(&other));
     let error = machine.install_snapshot(&sent.meta, received).await.unwrap_err();
     let fault = other.failed().await;
     assert_eq!(Fault::from(error), fault);
     assert!(fault.message.contains("after a restart, the replica continues"), "{fault}");
     drop((machine, other));
-    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
 
 /// Opens a copy of the files of an open database: what a killed process leaves.
 fn killed(generation: &Path) -> (tempfile::TempDir, Arc<ReplicatedState>) {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::create_dir(folder.path().join("state")).unwrap();
-    std::fs::write(folder.path().join("state/CURRENT"), "generation-1").unwrap();
-    copy_folder(generation, &folder.path().join("state/generation-1"));
-    let state = ReplicatedState::open(folder.path()).unwrap();
-    (folder, state)
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("state")).unwrap();
+    std::fs::write(directory.path().join("state/CURRENT"), "generation-1").unwrap();
+    copy_directory(generation, &directory.path().join("state/generation-1"));
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    (directory, state)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     const ENTRY_TRADES: usize = 1_000;
     // Filling the real buffer would take seconds.
     const BUFFER_BYTES: usize = options::WRITE_BUFFER_BYTES / 8;
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     let db = state.flush_db().unwrap();
     db.db().set_options_cf(db.family(families::ORDERS), &[("write_buffer_size", &BUFFER_BYTES.to_string())]).unwrap();
     // Enough for one flush, but not for two.
@@ -111,7 +111,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
 /// The log is purged up to the newest checkpoint, so the state must not be behind it.
 #[test]
 fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
@@ -124,7 +124,7 @@ fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
 /// Reads could otherwise miss orders that were acknowledged but not written yet.
 #[test]
 fn nothing_can_be_read_after_a_failed_apply() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     let damaged = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
@@ -136,7 +136,7 @@ fn nothing_can_be_read_after_a_failed_apply() {
 
 #[tokio::test]
 async fn a_failed_flush_is_a_fault_at_the_next_write() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     std::fs::remove_dir_all(state.generations.current().unwrap()).unwrap();
     let error = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap_err();
@@ -149,7 +149,7 @@ async fn a_failed_flush_is_a_fault_at_the_next_write() {
 
 #[test]
 fn a_backup_that_misses_a_file_starts_a_repair() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let generation = state.generations.current().unwrap();
     std::fs::remove_file(generation.join(std::fs::read_to_string(generation.join("CURRENT")).unwrap().trim())).unwrap();
@@ -161,7 +161,7 @@ fn a_backup_that_misses_a_file_starts_a_repair() {
 /// The old state is the only one that a restart finds until the file `CURRENT` names the new one.
 #[test]
 fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
-    let [(sender, leader), (folder, state)] = [open(), open()];
+    let [(sender, leader), (directory, state)] = [open(), open()];
     apply(&state, 1, &listed());
     apply(&leader, 1, &listed());
     apply(&leader, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
@@ -171,15 +171,15 @@ fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
         state.install(&snapshot, Some(log_id(2)))
     };
     let [old, new, obstacle] =
-        ["generation-1", "generation-2", "CURRENT.new"].map(|name| folder.path().join("state").join(name));
+        ["generation-1", "generation-2", "CURRENT.new"].map(|name| directory.path().join("state").join(name));
     fs::create_dir(&obstacle).unwrap();
     let error = install(&state).unwrap_err().to_string();
-    assert_eq!(error, format!("cannot write {}", folder.path().join("state/CURRENT").display()));
+    assert_eq!(error, format!("cannot write {}", directory.path().join("state/CURRENT").display()));
     assert_eq!(state.applied_index(), 1);
     drop(state);
 
-    // The start deletes every other folder, so also the obstacle.
-    let state = ReplicatedState::open(folder.path()).unwrap();
+    // The start deletes every other directory, so also the obstacle.
+    let state = ReplicatedState::open(directory.path()).unwrap();
     assert_eq!((state.applied_index(), old.exists(), new.exists()), (1, true, false));
     install(&state).unwrap();
     assert_eq!((state.generations.current().unwrap(), old.exists()), (new, false));
@@ -188,14 +188,14 @@ fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
 /// Raft purges the log up to the newest checkpoint, so that one must have its final name.
 #[test]
 fn a_checkpoint_counts_only_after_it_has_been_renamed() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     let checkpoint = || state.generations.make_checkpoint(&state.flush_db().unwrap());
     let first = checkpoint().unwrap();
     apply(&state, 2, &listed());
-    // A folder cannot be renamed to a link.
+    // A directory cannot be renamed to a link.
     let name = format!("snapshots/checkpoint-{:020}-term-{:020}", 2, 1);
-    std::os::unix::fs::symlink("nowhere", folder.path().join(name)).unwrap();
+    std::os::unix::fs::symlink("nowhere", directory.path().join(name)).unwrap();
     let error = checkpoint().unwrap_err().to_string();
     assert!(error.starts_with("cannot rename"), "{error}");
     assert_eq!(state.generations.newest_checkpoint(), Some(first));
@@ -203,11 +203,11 @@ fn a_checkpoint_counts_only_after_it_has_been_renamed() {
 
 #[test]
 fn a_snapshot_with_an_unexpected_position_is_rejected() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     let (_, path) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
-    let received = folder.path().join("received");
-    copy_folder(&path, &received);
+    let received = directory.path().join("received");
+    copy_directory(&path, &received);
     let before = state.inventory().unwrap();
     let error = state.install(&received, Some(log_id(9))).unwrap_err().to_string();
     assert_eq!(error, format!("the snapshot ends at {:?}, expected {:?}", Some(log_id(1)), Some(log_id(9))));
@@ -216,7 +216,7 @@ fn a_snapshot_with_an_unexpected_position_is_rejected() {
 
 #[test]
 fn verify_detects_a_damaged_checkpoint() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     for index in 2..600 {
         apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
@@ -243,21 +243,21 @@ fn verify_detects_a_damaged_checkpoint() {
 
 #[test]
 fn incomplete_checkpoints_are_deleted_at_the_next_start() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     drop(state);
     for unfinished in ["draft", "draft.tmp", "removed"] {
-        let unfinished = folder.path().join("snapshots").join(unfinished);
+        let unfinished = directory.path().join("snapshots").join(unfinished);
         std::fs::create_dir(&unfinished).unwrap();
         std::fs::write(unfinished.join("000004.sst"), "half").unwrap();
-        let state = ReplicatedState::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(directory.path()).unwrap();
         assert!(!unfinished.exists() && state.generations.newest_checkpoint().is_none());
     }
 }
 
 #[test]
 fn a_checkpoint_is_renamed_before_it_is_deleted() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     let checkpoint = |index| {
         apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
@@ -266,7 +266,7 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
     let (_, oldest) = checkpoint(2).unwrap();
     checkpoint(3).unwrap();
     // The rename fails, so the checkpoint must stay complete.
-    let obstacle = folder.path().join("snapshots/removed/obstacle");
+    let obstacle = directory.path().join("snapshots/removed/obstacle");
     std::fs::create_dir_all(&obstacle).unwrap();
     let refused = checkpoint(4).unwrap_err().to_string();
     assert!(refused.contains("cannot rename"), "{refused}");
@@ -278,24 +278,24 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
 
 #[test]
 fn a_damaged_file_current_does_not_delete_the_state() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     drop(state);
-    let current = folder.path().join("state/CURRENT");
-    let path = folder.path().join("state/generation-1");
+    let current = directory.path().join("state/CURRENT");
+    let path = directory.path().join("state/generation-1");
     let path = path.to_str().unwrap();
     for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
         std::fs::write(&current, name).unwrap();
-        let refused = Fault::within(&ReplicatedState::open(folder.path()).unwrap_err()).unwrap();
+        let refused = Fault::within(&ReplicatedState::open(directory.path()).unwrap_err()).unwrap();
         assert!(refused.is_untrusted() && refused.message.contains("CURRENT"), "{refused}");
     }
     std::fs::write(&current, "generation-1").unwrap();
-    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
 
 #[test]
 fn failed_returns_the_first_fault_of_the_database() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
@@ -307,7 +307,7 @@ fn failed_returns_the_first_fault_of_the_database() {
     });
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for file in std::fs::read_dir(from).unwrap() {
         let file = file.unwrap();
@@ -317,13 +317,13 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn a_snapshot_does_not_replace_orders_that_it_lacks() {
-    let [(folder, leader), (other, observer)] = [open(), open()];
+    let [(directory, leader), (other, observer)] = [open(), open()];
     for (state, key) in [(&leader, "new"), (&observer, "forgotten")] {
         apply(state, 1, &listed());
         apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
     }
     apply(&leader, 3, &listed());
-    let snapshot = folder.path().join("sent");
+    let snapshot = directory.path().join("sent");
     let before = observer.summary();
     observer.flush_db().unwrap();
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
@@ -339,18 +339,18 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
 
 #[test]
 fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
-    let (folder, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
     fs::remove_file(checkpoint.join("CURRENT")).unwrap();
     assert_fault(&StateDb::verify(&checkpoint).unwrap_err(), FaultKind::Damaged, "CURRENT");
     drop(state);
-    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
 
 #[test]
 fn a_checkpoint_that_is_damaged_or_lost_is_replaced_without_a_repair() {
-    let (_folder, state) = open();
+    let (_directory, state) = open();
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
     for (lost, reason) in [

@@ -38,7 +38,7 @@ pub async fn output<A: AsRef<OsStr>>(
 ) -> Result<Output> {
     let (first, rest) = wrapper.split_first().context("the wrapper command is empty")?;
     let mut command = Command::new(first);
-    // The child's user may have no access to the current folder.
+    // The child's user may have no access to the current directory.
     command.args(rest).arg(program).args(arguments).current_dir("/").kill_on_drop(true);
     let name = program.display();
     let ended =

@@ -25,7 +25,7 @@ pub struct Machine {
     pub cores: usize,
     pub processor: String,
     pub kernel: String,
-    /// The file system of the temporary folder.
+    /// The file system of the temporary directory.
     pub file_system: String,
     /// The median time to append a record to a file there, and to sync it.
     pub sync_us: u128,
@@ -66,22 +66,22 @@ fn output_of(program: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// Runs `stat` with this format on the temporary folder's file system.
+/// Runs `stat` with this format on the temporary directory's file system.
 fn file_system(format: &str) -> Result<String> {
-    let folder = env::temp_dir();
-    output_of("stat", &["-f", "-c", format, &folder.to_string_lossy()])
-        .with_context(|| format!("cannot use {}; set TMPDIR to another folder", folder.display()))
+    let directory = env::temp_dir();
+    output_of("stat", &["-f", "-c", format, &directory.to_string_lossy()])
+        .with_context(|| format!("cannot use {}; set TMPDIR to another directory", directory.display()))
 }
 
-/// Rejects a temporary folder in memory, where a sync costs nothing.
+/// Rejects a temporary directory in memory, where a sync costs nothing.
 pub fn require_disk() -> Result<()> {
     let kind = file_system("%T")?;
-    let folder = env::temp_dir();
+    let directory = env::temp_dir();
     let is_disk = !IN_MEMORY.contains(&kind.as_str());
     ensure!(
         is_disk,
-        "{} has the file system {kind}, which is not on a disk; set TMPDIR to a folder on a disk",
-        folder.display()
+        "{} has the file system {kind}, which is not on a disk; set TMPDIR to a directory on a disk",
+        directory.display()
     );
     Ok(())
 }
@@ -99,7 +99,7 @@ pub fn user_ids(name: &str) -> Result<(u32, u32)> {
 /// Searches `PATH` for a program; the error names its Debian package.
 pub fn find_program(name: &str, package: &str) -> Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).map(|folder| folder.join(name)).find(|path| path.is_file());
+    let found = env::split_paths(&path).map(|directory| directory.join(name)).find(|path| path.is_file());
     found.with_context(|| format!("{name} not found; install it with: sudo apt-get install {package}"))
 }
 

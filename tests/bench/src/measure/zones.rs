@@ -21,18 +21,18 @@ const ALL: &str = "all";
 /// The library that slows the syncs of a program down, and the environment variables that load it. [`enter`] sets them.
 static SLOW_DISKS: OnceLock<(Shim, [String; 3])> = OnceLock::new();
 
-/// Adds the delays for all programs that start from now on. Keep the returned folder until they have ended.
+/// Adds the delays for all programs that start from now on. Keep the returned directory until they have ended.
 pub fn enter() -> Result<TempDir> {
     zones::separate(Duration::from_millis(DELAY_MS))?;
-    let folder = TempDir::new()?;
+    let directory = TempDir::new()?;
     // PostgreSQL runs as another user.
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
-    let shim = Shim::install(folder.path())?;
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
+    let shim = Shim::install(directory.path())?;
     let variables = shim.variables(ALL, Path::new("/"))?;
     shim.slow_syncs(ALL, Some(DELAY_MS))?;
     shim.share_records(ALL)?;
     SLOW_DISKS.get_or_init(|| (shim, variables));
-    Ok(folder)
+    Ok(directory)
 }
 
 /// The environment of each child process, as `NAME=VALUE`. It is empty without `--zones`.

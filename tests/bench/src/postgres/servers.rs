@@ -54,13 +54,13 @@ const SLACK: Duration = Duration::from_secs(60);
 /// A running cluster. Dropping it stops the processes and removes their data.
 #[derive(Debug)]
 pub struct Postgres {
-    // Fields are dropped in this order: the processes must end before their folder is removed.
+    // Fields are dropped in this order: the processes must end before their directory is removed.
     /// Only for lookups and trades.
     http: Option<Process>,
     servers: Vec<Process>,
     _near: Option<NearPort>,
     ports: Ports,
-    folder: TempDir,
+    directory: TempDir,
     programs: PathBuf,
     /// The command that starts PostgreSQL's programs.
     wrapper: Vec<String>,
@@ -71,18 +71,18 @@ impl Postgres {
     /// Starts a new cluster, waits until commits need a standby, and creates the tables for this load.
     pub async fn start(load: Load) -> Result<Self> {
         let programs = programs()?;
-        let folder = TempDir::new()?;
+        let directory = TempDir::new()?;
         let owner = if machine::is_root() { Some(machine::user_ids(USER)?) } else { None };
         if let Some((user, group)) = owner {
-            chown(folder.path(), Some(user), Some(group))?;
+            chown(directory.path(), Some(user), Some(group))?;
         }
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
         // Root starts PostgreSQL as its package's user.
         let wrapper = child::wrapper(owner.map(|_| USER));
         let servers = Vec::new();
         let ports = Ports::take()?;
         let _near = zones::near_clients(ports.get(SERVERS))?;
-        let mut cluster = Self { http: None, servers, _near, ports, folder, programs, wrapper, load };
+        let mut cluster = Self { http: None, servers, _near, ports, directory, programs, wrapper, load };
         cluster.start_all().await?;
         if matches!(load, Load::Market { .. }) {
             cluster.start_http().await?;
@@ -93,7 +93,7 @@ impl Postgres {
     async fn start_http(&mut self) -> Result<()> {
         let address = format!("127.0.0.1:{}", self.port(SERVERS));
         let primary = format!("host=127.0.0.1 port={} user={USER}", self.port(0));
-        let log = self.folder.path().join("http.log");
+        let log = self.directory.path().join("http.log");
         self.http = Some(child::start(&child::wrapper(None), &binary("postgres-http"), [address, primary], &log)?);
         wait_until("the HTTP server of PostgreSQL listens", || async { self.target().ok()?.connect().await.ok() })
             .await
@@ -128,10 +128,10 @@ impl Postgres {
         let port = self.port(server);
         let data = self.data(server);
         let name = format!("cluster_name=s{server}");
-        let sockets = self.folder.path().to_string_lossy();
+        let sockets = self.directory.path().to_string_lossy();
         let mut arguments = vec!["-D", &data, "-p", &port, "-k", &sockets, "-c", &name];
         arguments.extend(SETTINGS.iter().flat_map(|setting| ["-c", setting]));
-        let log = self.folder.path().join(format!("s{server}.log"));
+        let log = self.directory.path().join(format!("s{server}.log"));
         self.servers.push(child::start(&self.wrapper, &self.programs.join("postgres"), arguments, &log)?);
         let answers = || async { self.sql_of(server, "SELECT 1").await.ok() };
         let log_text = || fs::read_to_string(&log).unwrap_or_default();
@@ -205,7 +205,7 @@ impl Postgres {
     }
 
     fn data(&self, server: u16) -> String {
-        self.folder.path().join(format!("s{server}")).to_string_lossy().into_owned()
+        self.directory.path().join(format!("s{server}")).to_string_lossy().into_owned()
     }
 
     /// The HTTP server in front of the primary.
@@ -229,11 +229,11 @@ impl Drop for Postgres {
     }
 }
 
-/// The folder with the programs of the newest installed version. Debian does not add it to `PATH`.
+/// The directory with the programs of the newest installed version. Debian does not add it to `PATH`.
 fn programs() -> Result<PathBuf> {
-    let folders = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().filter_map(|entry| entry.ok());
+    let directories = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().filter_map(|entry| entry.ok());
     let with_number =
-        folders.filter_map(|entry| Some((entry.file_name().to_str()?.parse::<u32>().ok()?, entry.path())));
+        directories.filter_map(|entry| Some((entry.file_name().to_str()?.parse::<u32>().ok()?, entry.path())));
     let newest = with_number.filter(|(_, path)| path.join("bin/pgbench").exists()).max();
     match newest {
         Some((_, path)) => Ok(path.join("bin")),
@@ -241,9 +241,9 @@ fn programs() -> Result<PathBuf> {
     }
 }
 
-fn logs(folder: &Path) -> Result<Vec<String>> {
+fn logs(directory: &Path) -> Result<Vec<String>> {
     let mut logs = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("log") {
             logs.push(fs::read_to_string(entry.path())?);

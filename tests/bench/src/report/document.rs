@@ -41,8 +41,8 @@ impl Document {
         let shown = file.display();
         let new = file.with_extension("new");
         let write = || -> Result<()> {
-            if let Some(folder) = file.parent() {
-                fs::create_dir_all(folder)?;
+            if let Some(directory) = file.parent() {
+                fs::create_dir_all(directory)?;
             }
             fs::write(&new, serde_json::to_string_pretty(self)? + "\n")?;
             Ok(fs::rename(&new, file)?)

@@ -12,12 +12,12 @@ use bazaar_harness::{Cluster, cluster::wait_success, process::Process, wait::WAI
 
 use super::packages::{INSTALL_PYTHON, INSTALL_TYPESCRIPT, shell, wait_installed};
 
-const FOLDER: &str = r#""$project/tests/e2e/api/behaviours""#;
+const DIRECTORY: &str = r#""$project/tests/e2e/api/behaviours""#;
 
 /// A new cluster, the stand-in in front of it, and the URL of the stand-in.
 async fn start() -> Result<(Cluster, Process, String)> {
     let cluster = Cluster::start().await?;
-    let stand_in = shell(&cluster, "stand-in", &format!("exec python3 {FOLDER}/stand_in.py {}", cluster.url()))?;
+    let stand_in = shell(&cluster, "stand-in", &format!("exec python3 {DIRECTORY}/stand_in.py {}", cluster.url()))?;
     let printed = || async { Some(stand_in.output().split_once('\n')?.0.to_owned()) };
     let url = wait_until("the stand-in prints its URL", printed).await.with_context(|| stand_in.output())?;
     Ok((cluster, stand_in, url))
@@ -38,7 +38,8 @@ async fn run_probe(install: &str, probe: &str) -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_clients_behave_as_the_table_says() -> Result<()> {
-    let probe = async |client| run_probe(INSTALL_PYTHON, &format!("venv/bin/python {FOLDER}/probe.py {client}")).await;
+    let probe =
+        async |client| run_probe(INSTALL_PYTHON, &format!("venv/bin/python {DIRECTORY}/probe.py {client}")).await;
     probe("blocking").await?;
     probe("async").await
 }
@@ -46,7 +47,7 @@ async fn the_python_clients_behave_as_the_table_says() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "npm")), ignore = "needs Python and npm")]
 async fn the_typescript_client_behaves_as_the_table_says() -> Result<()> {
-    run_probe(&format!("cp {FOLDER}/probe.ts .; {INSTALL_TYPESCRIPT}"), "node probe.js").await
+    run_probe(&format!("cp {DIRECTORY}/probe.ts .; {INSTALL_TYPESCRIPT}"), "node probe.js").await
 }
 
 #[tokio::test]
@@ -64,7 +65,7 @@ async fn the_command_works_with_a_later_server() -> Result<()> {
     let (cluster, _stand_in, later) = start().await?;
     let bazaar = |command: &str| {
         let program = bazaar_harness::process::binary("bazaar");
-        fs::write(cluster.folder().join("later.log"), "")?;
+        fs::write(cluster.directory().join("later.log"), "")?;
         shell(&cluster, "later", &format!("exec '{}' --url {later} {command}", program.display()))
     };
     for (command, expected) in [

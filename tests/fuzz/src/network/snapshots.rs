@@ -29,16 +29,16 @@ const FILES_MAX: usize = 5;
 const FILE_BYTES_MAX: usize = 600;
 /// Limits the calls of a transfer, so that a long input does not fill the disk.
 const CALLS_MAX: usize = 100;
-/// File names, some of them outside the folder.
+/// File names, some of them outside the directory.
 const NAMES: [&str; 9] = ["CURRENT", "000012.sst", "MANIFEST-000005", "a", "../a", "/a", ".", "a/b", ".hidden"];
 
 thread_local! {
-    /// All runs share the folder. A transfer must leave no files there.
-    static FOLDER: TempDir = TempDir::new().expect("a temporary folder can be created");
+    /// All runs share the directory. A transfer must leave no files there.
+    static DIRECTORY: TempDir = TempDir::new().expect("a temporary directory can be created");
 }
 
-fn folder() -> PathBuf {
-    FOLDER.with(|folder| folder.path().to_owned())
+fn directory() -> PathBuf {
+    DIRECTORY.with(|directory| directory.path().to_owned())
 }
 
 /// Runs a transfer of the kind that the first byte selects. Returns whether it succeeds.
@@ -48,7 +48,7 @@ pub(crate) fn snapshots(bytes: &[u8]) -> bool {
         0 => receive(calls(transfer)).is_ok(),
         _ => generated(&mut Unstructured::new(transfer)).unwrap_or(false),
     };
-    let left = fs::read_dir(folder()).expect("the folder exists").count();
+    let left = fs::read_dir(directory()).expect("the directory exists").count();
     assert_eq!(left, 0, "a transfer leaves no files");
     succeeded
 }
@@ -69,7 +69,7 @@ fn calls(mut bytes: &[u8]) -> Vec<ToPeer> {
 
 /// Receives a snapshot as the server does, and checks the files that it would install.
 fn receive(calls: Vec<ToPeer>) -> io::Result<()> {
-    let root = IncomingRoot::new(folder());
+    let root = IncomingRoot::new(directory());
     let mut incoming = None;
     for call in calls {
         match (call, incoming.take()) {
@@ -93,15 +93,15 @@ fn receive(calls: Vec<ToPeer>) -> io::Result<()> {
     Err(io::Error::other("a transfer without an end"))
 }
 
-/// Checks that the folder has exactly the files of the manifest, with their sizes and checksums.
-fn check_received(folder: &Path, manifest: &[SnapshotFile]) {
+/// Checks that the directory has exactly the files of the manifest, with their sizes and checksums.
+fn check_received(directory: &Path, manifest: &[SnapshotFile]) {
     let mut expected = manifest.to_vec();
     expected.sort_by(|a, b| a.name.cmp(&b.name));
-    let found = SnapshotDir { path: folder.to_owned() }.files().expect("it was just received");
+    let found = SnapshotDir { path: directory.to_owned() }.files().expect("it was just received");
     assert_eq!(found, expected, "the received files match the offer");
     for file in manifest {
-        let path = folder.join(&file.name);
-        assert_eq!(path.parent(), Some(folder), "'{}' is not in the folder", file.name);
+        let path = directory.join(&file.name);
+        assert_eq!(path.parent(), Some(directory), "'{}' is not in the directory", file.name);
         let content = fs::read(&path).expect("it was just received");
         assert_eq!((content.len() as u64, crc32fast::hash(&content)), (file.bytes, file.crc32));
     }
@@ -150,7 +150,7 @@ fn listed(name: &str, content: &[u8]) -> SnapshotFile {
     SnapshotFile { name: name.to_owned(), bytes: content.len() as u64, crc32: crc32fast::hash(content) }
 }
 
-/// Whether the names are distinct and name files in the folder itself, according to the operating system's rules.
+/// Whether the names are distinct and name files in the directory itself, according to the operating system's rules.
 fn are_plain(manifest: &[SnapshotFile]) -> bool {
     let names: HashSet<&str> = manifest.iter().map(|file| file.name.as_str()).collect();
     let is_plain =

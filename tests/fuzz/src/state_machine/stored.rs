@@ -24,7 +24,7 @@ use tempfile::TempDir;
 use super::{Replica, shop};
 
 pub(super) struct Stored {
-    folder: TempDir,
+    directory: TempDir,
     /// `None` only during a restart, because the database must be closed before it is opened again.
     state: Option<Arc<ReplicatedState>>,
 }
@@ -65,17 +65,17 @@ impl Stored {
     }
 
     fn open(&mut self) {
-        self.state = Some(ReplicatedState::open(self.folder.path()).expect("the state can be opened"));
+        self.state = Some(ReplicatedState::open(self.directory.path()).expect("the state can be opened"));
     }
 }
 
 fn temporary() -> TempDir {
-    TempDir::new().expect("a temporary folder can be created")
+    TempDir::new().expect("a temporary directory can be created")
 }
 
 /// Copies a snapshot, as a transfer does.
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).expect("a folder can be created");
+    fs::create_dir(to).expect("a directory can be created");
     for file in (SnapshotDir { path: from.to_owned() }).files().expect("a snapshot can be read") {
         fs::copy(from.join(&file.name), to.join(&file.name)).expect("a file can be copied");
     }
@@ -85,7 +85,7 @@ impl Replica for Stored {
     type Snapshot = TempDir;
 
     fn new() -> Self {
-        let mut new = Self { folder: temporary(), state: None };
+        let mut new = Self { directory: temporary(), state: None };
         new.open();
         new
     }
@@ -108,7 +108,7 @@ impl Replica for Stored {
     }
 
     fn install(&mut self, snapshot: &TempDir, last: Option<LogId>) {
-        let received = self.folder.path().join("received");
+        let received = self.directory.path().join("received");
         copy(&snapshot.path().join("snapshot"), &received);
         self.state().install(&received, last).expect("a snapshot can be installed");
     }

@@ -41,8 +41,8 @@ struct Arguments {
     /// Number of frontends.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: u16,
-    /// Folder with the programs to test [default: that of this program].
-    #[arg(long, value_parser = |folder: &str| std::fs::canonicalize(folder))]
+    /// Directory with the programs to test [default: that of this program].
+    #[arg(long, value_parser = |directory: &str| std::fs::canonicalize(directory))]
     programs: Option<PathBuf>,
 }
 
@@ -84,7 +84,7 @@ async fn run_round(cluster: Cluster, seed: u64, faults: &[Fault], end: Instant) 
     chaos.judge_speed().await?;
     if let Err(error) = chaos.inject_until(faults, end).await {
         print_line(format_args!("{}\n{error:#}", chaos.report()));
-        bail!("the round with seed {seed} failed, see above; {}", chaos.keep_folder());
+        bail!("the round with seed {seed} failed, see above; {}", chaos.keep_directory());
     }
     Ok(chaos.report().clone())
 }

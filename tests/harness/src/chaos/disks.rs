@@ -15,7 +15,7 @@ use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
 use crate::{
     Name,
     faults::{
-        disk::{copy_folder, empty_folder, files},
+        disk::{copy_directory, empty_directory, files},
         shim::Lost,
     },
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -169,7 +169,7 @@ impl Chaos {
         };
         // Damage to a file that is not in use may be left, and the next fault must not add to it.
         self.replace(id).await?;
-        let file = file.strip_prefix(self.cluster.folder())?.display().to_string();
+        let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
         Ok(format!("bit {bit} of byte {place} of {file}: {after}"))
     }
 
@@ -234,7 +234,7 @@ impl Chaos {
         let data = self.cluster.data(Name::Replica(id));
         let old = data.with_extension("old");
         self.cluster.kill(name);
-        copy_folder(&data, &old)?;
+        copy_directory(&data, &old)?;
         if self.rng.random_bool(0.5) {
             self.replace(id).await?;
         } else {
@@ -242,8 +242,8 @@ impl Chaos {
         }
         self.traffic.wait_trades().await?;
         self.cluster.kill(name);
-        empty_folder(&data)?;
-        copy_folder(&old.join("."), &data)?;
+        empty_directory(&data)?;
+        copy_directory(&old.join("."), &data)?;
         fs::remove_dir_all(old)?;
         self.cluster.launch(name, false)?;
         Ok(format!("replica {id} {}", self.check_repair(id).await?))

@@ -4,7 +4,7 @@ use anyhow::Result;
 use rand::RngExt;
 
 use super::{Chaos, expect_recovery};
-use crate::{Name, cluster::REPLICAS, faults::disk::empty_folder};
+use crate::{Name, cluster::REPLICAS, faults::disk::empty_directory};
 
 const GUEST: u64 = 4;
 
@@ -23,7 +23,7 @@ impl Chaos {
         self.check_recovery_time().await?;
         self.change("remove").await?;
         self.cluster.kill(guest);
-        empty_folder(&self.cluster.data(guest))?;
+        empty_directory(&self.cluster.data(guest))?;
         self.cluster.write_config(&REPLICAS)?;
         Ok(format!("replica {GUEST} joined and left"))
     }

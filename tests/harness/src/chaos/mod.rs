@@ -30,7 +30,7 @@ use self::{overlap::SecondFault, recovery::Recovery};
 use crate::{
     Cluster, Name,
     faults::{
-        disk::{SmallDisk, copy_folder},
+        disk::{SmallDisk, copy_directory},
         proxy::LateDeliveries,
         shaper::LinkFault,
     },
@@ -60,7 +60,7 @@ pub fn prepare_cluster(frontends: u16) -> Result<Cluster> {
 /// A cluster with clients, into which faults are injected.
 #[derive(Debug)]
 pub struct Chaos {
-    // Dropped before the cluster, in whose folder it is mounted.
+    // Dropped before the cluster, in whose directory it is mounted.
     small_disk: Option<SmallDisk>,
     pub(crate) cluster: Cluster,
     pub traffic: Traffic,
@@ -223,7 +223,7 @@ impl Chaos {
         self.traffic.finish(&self.cluster).await?;
         self.traffic.fail_fast(self.cluster.check_identical_state()).await.context(Check::Orders)?;
         // Including the logs of replicas that were removed.
-        for entry in fs::read_dir(self.cluster.folder())? {
+        for entry in fs::read_dir(self.cluster.directory())? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "log") {
                 check_no_panic(&path).context(Check::Panics)?;
@@ -232,24 +232,27 @@ impl Chaos {
         Ok(())
     }
 
-    /// Kills all processes and keeps the cluster's folder. Returns a message that says where it is.
-    pub fn keep_folder(&mut self) -> String {
-        let folder = self.cluster.keep_folder();
-        match self.write_history(&folder) {
-            Ok(()) => format!("logs, data and client histories are in {}", folder.display()),
+    /// Kills all processes and keeps the cluster's directory. Returns a message that says where it is.
+    pub fn keep_directory(&mut self) -> String {
+        let directory = self.cluster.keep_directory();
+        match self.write_history(&directory) {
+            Ok(()) => format!("logs, data and client histories are in {}", directory.display()),
             Err(error) => {
-                format!("logs and data are in {}, but the client histories are incomplete: {error:#}", folder.display())
+                format!(
+                    "logs and data are in {}, but the client histories are incomplete: {error:#}",
+                    directory.display()
+                )
             }
         }
     }
 
-    fn write_history(&mut self, folder: &Path) -> Result<()> {
+    fn write_history(&mut self, directory: &Path) -> Result<()> {
         self.cluster.kill_all()?;
-        self.traffic.save(folder)?;
+        self.traffic.save(directory)?;
         if self.small_disk.is_some() {
             // Unmounting the disk removes the original.
             let small = self.cluster.data(Name::Replica(SMALL_DISK_REPLICA));
-            copy_folder(&small, &small.with_extension("kept"))?;
+            copy_directory(&small, &small.with_extension("kept"))?;
         }
         Ok(())
     }

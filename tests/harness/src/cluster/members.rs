@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::{Cluster, Name};
-use crate::faults::disk::empty_folder;
+use crate::faults::disk::empty_directory;
 
 impl Cluster {
     /// Deletes a replica's data and adds it again as a new member.
@@ -15,7 +15,7 @@ impl Cluster {
     /// Kills a replica and deletes its data.
     pub fn wipe(&mut self, id: u64) -> Result<()> {
         self.kill(Name::Replica(id));
-        empty_folder(&self.data(Name::Replica(id)))
+        empty_directory(&self.data(Name::Replica(id)))
     }
 
     /// Starts a replica without data and adds it to the cluster as a new member.

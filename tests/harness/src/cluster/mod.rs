@@ -39,8 +39,8 @@ pub enum Name {
 }
 
 impl Name {
-    /// Name of the process's data folder and log.
-    pub fn folder(self) -> String {
+    /// Name of the process's data directory and log.
+    pub fn directory(self) -> String {
         match self {
             Self::Replica(id) => format!("replica-{id}"),
             Self::Catalog => "catalog".into(),
@@ -51,7 +51,7 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.folder().replace('-', " "))
+        f.write_str(&self.directory().replace('-', " "))
     }
 }
 
@@ -71,14 +71,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test overrides one of them with a line such as `raft.election_timeout_ms = 5000`.
 pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 2] = [("election_timeout_ms", 1_000), ("leader_silence_ms", 2_000)];
 
-/// A cluster in a temporary folder. Dropping it kills the processes and removes the folder.
+/// A cluster in a temporary directory. Dropping it kills the processes and removes the directory.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped before the folder, which the processes use.
+    // Dropped before the directory, which the processes use.
     processes: BTreeMap<Name, Process>,
     /// `None` if all processes use the loopback interface.
     network: Option<Network>,
-    folder: TempDir,
+    directory: TempDir,
     ports: Ports,
     client: reqwest::Client,
     /// Settings that the test adds to the configuration.
@@ -86,13 +86,13 @@ pub struct Cluster {
     /// Whether the configuration has [`PATIENT_TIMEOUTS`].
     is_patient: bool,
     frontends: u16,
-    /// Certificates are in the folder `certs`.
+    /// Certificates are in the directory `certs`.
     uses_tls: bool,
     /// The token that all requests and commands of the test carry.
     token: Option<&'static str>,
     /// Preloaded into each process to inject disk and clock faults.
     shim: Option<Shim>,
-    /// The folder with the programs of another version, for processes that start from now on.
+    /// The directory with the programs of another version, for processes that start from now on.
     pub programs: Option<PathBuf>,
 }
 
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Preloads a [`Shim`] into each process that starts from now on.
     pub fn load_shim(&mut self) -> Result<()> {
-        self.shim = Some(Shim::install(self.folder())?);
+        self.shim = Some(Shim::install(self.directory())?);
         Ok(())
     }
 
@@ -189,9 +189,9 @@ impl Cluster {
         self.launch_all_with_env(&[]).await
     }
 
-    /// Creates the folder and the configuration, and starts nothing.
+    /// Creates the directory and the configuration, and starts nothing.
     pub fn prepare(extra_config: &str) -> Result<Self> {
-        let folder = TempDir::new().context("cannot create a temporary folder")?;
+        let directory = TempDir::new().context("cannot create a temporary directory")?;
         let ports = Ports::take()?;
         let client = bazaar_runtime::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let extra_config = extra_config.to_owned();
@@ -200,7 +200,7 @@ impl Cluster {
         let cluster = Self {
             processes,
             network,
-            folder,
+            directory,
             ports,
             client,
             extra_config,
@@ -222,7 +222,7 @@ impl Cluster {
         for (name, price, quantity) in stocks {
             writeln!(text, "[[stock]]\nname = \"{name}\"\nprice = {price:.2}\nquantity = {quantity}")?;
         }
-        Ok(fs::write(self.folder().join("stocks.toml"), text)?)
+        Ok(fs::write(self.directory().join("stocks.toml"), text)?)
     }
 
     /// Writes the configuration with these replicas (1 to 5). Running processes keep the configuration they have read.
@@ -271,16 +271,16 @@ impl Cluster {
         self.network.as_ref().context("this cluster uses the loopback interface")
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     pub fn config(&self) -> PathBuf {
-        self.folder().join("cluster.toml")
+        self.directory().join("cluster.toml")
     }
 
     pub fn data(&self, name: Name) -> PathBuf {
-        self.folder().join(name.folder())
+        self.directory().join(name.directory())
     }
 
     /// The program and arguments of a process.
@@ -336,7 +336,7 @@ impl Cluster {
 
     /// What [`Process::start`] needs to start a program.
     fn program(&self, name: &str) -> String {
-        self.programs.as_ref().map_or(name.into(), |folder| folder.join(name).to_string_lossy().into_owned())
+        self.programs.as_ref().map_or(name.into(), |directory| directory.join(name).to_string_lossy().into_owned())
     }
 
     pub fn has_exited(&mut self, name: Name) -> Result<bool> {
@@ -410,10 +410,10 @@ impl Cluster {
         Ok(self.address(offset).parse()?)
     }
 
-    /// Keeps the folder after the cluster is dropped, and returns its path.
-    pub fn keep_folder(&mut self) -> PathBuf {
-        self.folder.disable_cleanup(true);
-        self.folder().to_owned()
+    /// Keeps the directory after the cluster is dropped, and returns its path.
+    pub fn keep_directory(&mut self) -> PathBuf {
+        self.directory.disable_cleanup(true);
+        self.directory().to_owned()
     }
 
     /// URLs of all HTTP listeners of a process.

@@ -181,13 +181,13 @@ impl Cluster {
         &self.client
     }
 
-    /// Starts a command of the client `bazaar`. Its output goes to the file `output` in the cluster's folder.
+    /// Starts a command of the client `bazaar`. Its output goes to the file `output` in the cluster's directory.
     pub fn start_bazaar(&self, output: &str, arguments: &[&str]) -> Result<Process> {
         let config = self.config();
         let url = self.url();
         let mut common = vec!["--url", &url, "--config", config.to_str().context("the path is not UTF-8")?];
         common.extend(self.token.into_iter().flat_map(|token| ["--token", token]));
-        Process::start(&self.program("bazaar"), common.iter().chain(arguments), &self.folder().join(output))
+        Process::start(&self.program("bazaar"), common.iter().chain(arguments), &self.directory().join(output))
     }
 
     /// Runs a command of the client, which must succeed; returns its output.
@@ -198,7 +198,7 @@ impl Cluster {
     /// Runs a command of the client, which must exit with this code and give this reason.
     pub async fn run_refused(&self, arguments: &[&str], code: i32, reason: &str) -> Result<()> {
         // A process appends to its file, and the reason must not come from an earlier command.
-        std::fs::write(self.folder().join("refused"), "")?;
+        std::fs::write(self.directory().join("refused"), "")?;
         let mut process = self.start_bazaar("refused", arguments)?;
         let status = process.wait(FINISH_MAX).await?;
         let output = process.output();

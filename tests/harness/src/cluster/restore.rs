@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{Cluster, Name, REPLICAS};
 
 impl Cluster {
-    /// Restores a backup into the data folders of the replicas. Returns the report of `bazaar restore`.
+    /// Restores a backup into the data directories of the replicas. Returns the report of `bazaar restore`.
     pub async fn restore(&self, backup: &Path) -> Result<Value> {
-        let data = self.folder().join("restored");
+        let data = self.directory().join("restored");
         let restore = async |cluster: &str| {
             let arguments =
                 ["restore", &backup.to_string_lossy(), "--data", &data.to_string_lossy(), "--discard-orders", cluster];
@@ -30,7 +30,7 @@ impl Cluster {
             "files that `bazaar cluster` needs are missing"
         );
         for name in REPLICAS.map(Name::Replica) {
-            fs::rename(data.join(name.folder()), self.data(name))?;
+            fs::rename(data.join(name.directory()), self.data(name))?;
         }
         Ok(restored)
     }

@@ -50,21 +50,21 @@ impl Cluster {
         let hash = hash("test");
         let entry =
             format!("[[token]]\nname = \"test\"\nhash = \"{hash}\"\nscopes = [\"trade\", \"manage\", \"admin\"]\n");
-        fs::write(self.folder().join("tokens.toml"), entry)?;
+        fs::write(self.directory().join("tokens.toml"), entry)?;
         self.extra_config.push_str("\n[auth]\ntokens = \"tokens.toml\"");
         self.enable_tls()?;
         self.send_token(Some("test"))
     }
 
-    /// Path of a file in the folder `certs`.
+    /// Path of a file in the directory `certs`.
     pub fn certificate(&self, file: &str) -> String {
-        self.folder().join("certs").join(file).to_string_lossy().into_owned()
+        self.directory().join("certs").join(file).to_string_lossy().into_owned()
     }
 
     /// Runs `bazaar certs init` or `renew`.
     pub fn make_certificates(&self, action: &str) -> Result<()> {
         let config = self.config();
-        let dir = self.folder().join("certs");
+        let dir = self.directory().join("certs");
         // The configuration names only the first frontend.
         let hosts = self.network.iter().flat_map(|network| {
             (2..=self.frontends).map(|number| format!("--host={}", network.address(Self::host(Name::Frontend(number)))))

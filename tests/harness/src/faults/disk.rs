@@ -1,4 +1,4 @@
-//! File systems for disk faults, and operations on whole folders.
+//! File systems for disk faults, and operations on whole directories.
 
 use std::{
     fs::{self, File},
@@ -10,19 +10,19 @@ use std::{
 use anyhow::{Result, bail, ensure};
 pub use bazaar_sim::shim::files;
 
-/// A small file system, mounted on one folder until this is dropped.
+/// A small file system, mounted on one directory until this is dropped.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Creates the folder and mounts a file system of this size on it.
-    pub fn mount(folder: &Path, mebibytes: u64) -> Result<Self> {
-        fs::create_dir(folder)?;
+    /// Creates the directory and mounts a file system of this size on it.
+    pub fn mount(directory: &Path, mebibytes: u64) -> Result<Self> {
+        fs::create_dir(directory)?;
         let size = format!("size={mebibytes}m");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder).output()?;
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory).output()?;
         let errors = String::from_utf8_lossy(&mounted.stderr);
         ensure!(mounted.status.success(), "cannot mount a file system, which needs root: {}", errors.trim());
-        Ok(Self(folder.to_owned()))
+        Ok(Self(directory.to_owned()))
     }
 
     /// Writes a file that takes all the space that is free now. A replica gives up its reserve when it notices that. Writing
@@ -57,15 +57,15 @@ impl Drop for Ballast {
     }
 }
 
-/// Copies a folder with everything in it.
-pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+/// Copies a directory with everything in it.
+pub fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cannot copy {}", from.display());
     Ok(())
 }
 
-/// Removes the contents of a folder, but not the folder itself, since a disk may be mounted on it.
-pub fn empty_folder(folder: &Path) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Removes the contents of a directory, but not the directory itself, since a disk may be mounted on it.
+pub fn empty_directory(directory: &Path) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }

@@ -233,13 +233,13 @@ impl Traffic {
         }
     }
 
-    /// Writes the requests, the accepted orders and the copy of the log into a folder.
-    pub(crate) fn save(&self, folder: &Path) -> Result<()> {
+    /// Writes the requests, the accepted orders and the copy of the log into a directory.
+    pub(crate) fn save(&self, directory: &Path) -> Result<()> {
         let history = self.shared.recorder.history();
         let requests: String = history.exchanges.iter().map(|exchange| format!("{exchange}\n")).collect();
-        fs::write(folder.join("requests"), requests)?;
-        fs::write(folder.join("accepted"), history.records())?;
-        Ok(fs::write(folder.join("committed"), self.log.to_json_lines())?)
+        fs::write(directory.join("requests"), requests)?;
+        fs::write(directory.join("accepted"), history.records())?;
+        Ok(fs::write(directory.join("committed"), self.log.to_json_lines())?)
     }
 
     /// The number of the newest accepted order.
@@ -257,7 +257,7 @@ impl Traffic {
             print_line(endpoint.summary());
         }
         self.check_with_oracle(cluster).await?;
-        let records = cluster.folder().join("accepted");
+        let records = cluster.directory().join("accepted");
         fs::write(&records, self.shared.recorder.history().records())?;
         cluster.check(Some(&records)).await.context(Check::Orders).map(drop)
     }

@@ -36,10 +36,10 @@ pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
 fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
     let harm = faults.harm.borrow();
     for entry in fs::read_dir(node.data()).into_iter().flatten() {
-        // A repair moves the damaged part into a folder, and the file with the reason last.
-        let folder = entry?.path();
-        let Ok(reason) = fs::read_to_string(folder.join("DAMAGED")) else { continue };
-        let is_of_log = folder.join("raft").exists();
+        // A repair moves the damaged part into a directory, and the file with the reason last.
+        let directory = entry?.path();
+        let Ok(reason) = fs::read_to_string(directory.join("DAMAGED")) else { continue };
+        let is_of_log = directory.join("raft").exists();
         // Without its log or its identity, a replica may be unable to use its state too.
         let is_explained = harm.logs.contains(&node) || (!is_of_log && harm.states.contains(&node));
         ensure!(is_explained, "{node} has repaired damage that no fault explains: {}", reason.trim_end());

@@ -70,7 +70,7 @@ impl Node {
         format!("https://{}:{}", self.host().ip(), if matches!(self, Self::Replica(_)) { 16026 } else { 8080 })
     }
 
-    /// Relative to the folder of the run, so that no message depends on the name of that folder.
+    /// Relative to the directory of the run, so that no message depends on the name of that directory.
     pub(super) fn data(self) -> PathBuf {
         self.to_string().into()
     }

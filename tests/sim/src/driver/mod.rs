@@ -50,7 +50,7 @@ pub struct Options {
     pub seed: u64,
     /// If this is empty, the seed chooses.
     pub faults: Vec<Fault>,
-    /// The folder with the four programs, as an absolute path.
+    /// The directory with the four programs, as an absolute path.
     pub programs: PathBuf,
     /// A bug of `tests/mutants.patch`.
     pub mutant: Option<String>,

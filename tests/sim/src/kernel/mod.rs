@@ -53,7 +53,7 @@ pub(crate) struct Kernel {
     now: Nanos,
     rng: StdRng,
     buffer_bytes: i64,
-    folder: PathBuf,
+    directory: PathBuf,
     preload: String,
     machines: BTreeMap<Host, Machine>,
     processes: BTreeMap<usize, Process>,
@@ -67,18 +67,18 @@ pub(crate) struct Kernel {
 }
 
 impl Kernel {
-    /// Runs `driver` in `folder` until it exits, and then kills all processes that it has started.
+    /// Runs `driver` in `directory` until it exits, and then kills all processes that it has started.
     ///
     /// `binaries` are those that the driver will start. Nothing runs unless the kernel can control all of them.
-    pub(crate) fn run(seed: u64, folder: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
-        let shim = Shim::install(folder)?.library();
-        fs::write(folder.join(RUNTIME_FILE), RUNTIME)?;
+    pub(crate) fn run(seed: u64, directory: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
+        let shim = Shim::install(directory)?.library();
+        fs::write(directory.join(RUNTIME_FILE), RUNTIME)?;
         // The shim comes first, so that it calls the runtime in place of the C library. The paths are relative, because
         // LD_PRELOAD has no way to quote a space or a colon.
-        let preload = format!("./{}:./{RUNTIME_FILE}", shim.strip_prefix(folder)?.display());
+        let preload = format!("./{}:./{RUNTIME_FILE}", shim.strip_prefix(directory)?.display());
         for binary in binaries.iter().chain([&driver.path]) {
             let probe = Program { path: binary.clone(), arguments: vec!["--help".into()], ..driver.clone() };
-            check_control(&probe, folder, &preload)?;
+            check_control(&probe, directory, &preload)?;
         }
         let mut rng = StdRng::seed_from_u64(seed);
         let mut kernel = Self {
@@ -86,7 +86,7 @@ impl Kernel {
             network: Network::new(StdRng::from_rng(&mut rng)),
             buffer_bytes: BUFFER_BYTES[rng.random_range(0..BUFFER_BYTES.len())],
             rng,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             preload,
             machines: BTreeMap::new(),
             processes: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl Kernel {
         let index = self.started;
         self.started += 1;
         self.machines.entry(program.host).or_default();
-        self.processes.insert(index, Process::start(program, parent, &self.folder, &self.preload)?);
+        self.processes.insert(index, Process::start(program, parent, &self.directory, &self.preload)?);
         self.finish_turn(index)
     }
 
@@ -153,7 +153,7 @@ impl Kernel {
             };
             let Message { kind, value, .. } = message;
             let socket = Socket { process: index, id: message.socket };
-            // Calls contain the name of the folder, which differs between runs.
+            // Calls contain the name of the directory, which differs between runs.
             if !self.callers.contains(&socket) {
                 append_words(&mut traced, &[self.now, index as i64]);
                 message.append_to(&mut traced);
@@ -251,8 +251,8 @@ impl Kernel {
 
 /// Fails unless a binary loads the runtime. If the dynamic linker cannot preload a library, it runs the binary anyway,
 /// on the real network. So `probe` must have harmless arguments. Under control, it is killed before its `main`.
-fn check_control(probe: &Program, folder: &Path, preload: &str) -> Result<()> {
-    let first = Process::start(probe, None, folder, preload)?.next_message()?;
+fn check_control(probe: &Program, directory: &Path, preload: &str) -> Result<()> {
+    let first = Process::start(probe, None, directory, preload)?.next_message()?;
     ensure!(
         first.is_some_and(|message| matches!(message.kind, Kind::Start)),
         "cannot simulate {}: it did not load {RUNTIME_FILE}; it must be linked dynamically, without setuid or capabilities",

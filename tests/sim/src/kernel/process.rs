@@ -77,17 +77,17 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts the program in `folder`. Its first turn begins at once.
-    pub(super) fn start(program: &Program, parent: Option<Socket>, folder: &Path, preload: &str) -> Result<Self> {
+    /// Starts the program in `directory`. Its first turn begins at once.
+    pub(super) fn start(program: &Program, parent: Option<Socket>, directory: &Path, preload: &str) -> Result<Self> {
         let (channel, theirs) = UnixStream::pair()?;
         channel.set_read_timeout(Some(TURN_MAX))?;
-        let output = File::options().append(true).create(true).open(folder.join(&program.output))?;
+        let output = File::options().append(true).create(true).open(directory.join(&program.output))?;
         let child = Command::new(&program.path)
             .args(&program.arguments)
             .env_clear()
             .envs(program.variables.iter().filter_map(|variable| variable.split_once('=')))
             .env("LD_PRELOAD", preload)
-            .current_dir(folder)
+            .current_dir(directory)
             .stdin(OwnedFd::from(theirs))
             .stdout(output.try_clone()?)
             .stderr(output)
@@ -101,7 +101,7 @@ impl Process {
             inbox: Vec::new(),
             is_paused: false,
             has_started: false,
-            restart_reasons: program.restart_reasons.iter().map(|file| folder.join(file)).collect(),
+            restart_reasons: program.restart_reasons.iter().map(|file| directory.join(file)).collect(),
             child,
             channel,
         })

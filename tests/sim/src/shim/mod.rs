@@ -25,38 +25,42 @@ pub use self::power::{Lost, files};
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
 
-/// A folder with the library, and with the control files of each process (see `preload/shim.c`).
+/// A directory with the library, and with the control files of each process (see `preload/shim.c`).
 #[derive(Debug)]
 pub struct Shim {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Shim {
     /// Whether this system has Linux and the GNU C library.
     pub const IS_SUPPORTED: bool = !LIBRARY.is_empty();
 
-    /// Puts the library into `folder`, unless it is there.
-    pub fn install(folder: &Path) -> Result<Self> {
+    /// Puts the library into `directory`, unless it is there.
+    pub fn install(directory: &Path) -> Result<Self> {
         ensure!(Self::IS_SUPPORTED, "this needs Linux with the GNU C library");
         // The dynamic linker only warns about a library that it cannot preload, so no fault would be injected.
-        ensure!(allows_execution(folder), "{} is mounted with noexec; set TMPDIR to another place", folder.display());
-        let shim = Self { folder: folder.join("shim") };
+        ensure!(
+            allows_execution(directory),
+            "{} is mounted with noexec; set TMPDIR to another place",
+            directory.display()
+        );
+        let shim = Self { directory: directory.join("shim") };
         if !shim.library().exists() {
-            fs::create_dir_all(&shim.folder)?;
+            fs::create_dir_all(&shim.directory)?;
             fs::write(shim.library(), LIBRARY)?;
         }
         Ok(shim)
     }
 
     pub(crate) fn library(&self) -> PathBuf {
-        self.folder.join("shim.so")
+        self.directory.join("shim.so")
     }
 
-    /// The environment variables that load the library into a process with this data folder.
+    /// The environment variables that load the library into a process with this data directory.
     pub fn variables(&self, process: impl Display + Copy, data: &Path) -> Result<[String; 3]> {
-        let folder = self.controls(process);
-        fs::create_dir_all(&folder)?;
-        let clock = folder.join("clock");
+        let directory = self.controls(process);
+        fs::create_dir_all(&directory)?;
+        let clock = directory.join("clock");
         if !clock.exists() {
             fs::write(clock, [0; 16])?;
         }
@@ -66,11 +70,11 @@ impl Shim {
             !preload.contains([' ', ':']),
             "{preload} cannot contain a space or a colon; set TMPDIR to another place"
         );
-        Ok([preload, set("SHIM_FOLDER", &folder), set("SHIM_DATA", &without_symlinks(data)?)])
+        Ok([preload, set("SHIM_DIRECTORY", &directory), set("SHIM_DATA", &without_symlinks(data)?)])
     }
 
     fn controls(&self, process: impl Display + Copy) -> PathBuf {
-        self.folder.join(process.to_string())
+        self.directory.join(process.to_string())
     }
 
     /// Writes a control file, or removes it if `content` is `None`.
@@ -138,7 +142,7 @@ impl Shim {
     }
 
     /// Removes what a killed process had not synced. Each file is truncated to a length between its synced length and its end.
-    /// With `with_names`, files that were created or renamed since the last sync of their folder disappear or get their old
+    /// With `with_names`, files that were created or renamed since the last sync of their directory disappear or get their old
     /// name back: POSIX guarantees no more, although most file systems do.
     pub fn cut_power(
         &self,

@@ -17,8 +17,8 @@ use rand::{RngExt, rngs::StdRng};
 pub(super) const FAILED: &str = "failed";
 /// Recorded when a sync was delayed.
 pub(super) const SLOW: &str = "slow";
-/// Recorded before the names in a folder.
-const FOLDER: &str = "folder ";
+/// Recorded before the names in a directory.
+const DIRECTORY: &str = "directory ";
 
 /// What a power failure removed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Lost {
     /// Files that were truncated.
     pub files: u64,
     pub bytes: u64,
-    /// Files and folders that disappeared or got their old name back, because their folder was not synced.
+    /// Files and directories that disappeared or got their old name back, because their directory was not synced.
     pub names: u64,
 }
 
@@ -49,11 +49,11 @@ impl fmt::Display for Lost {
 /// a removed one.
 type Identity = String;
 
-/// The synced length of each file, and the synced names in each folder.
+/// The synced length of each file, and the synced names in each directory.
 #[derive(Debug, Default)]
 struct Synced {
     sizes: HashMap<Identity, u64>,
-    folders: HashMap<Identity, BTreeMap<String, Identity>>,
+    directories: HashMap<Identity, BTreeMap<String, Identity>>,
 }
 
 /// In the format of `shim.c`.
@@ -94,7 +94,7 @@ fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut StdRng) -> Result<
     Ok(left)
 }
 
-/// Records that state everything in a folder is synced.
+/// Records that state everything in a directory is synced.
 pub(super) fn records_of(data: &Path) -> Result<String> {
     let metadata = data.metadata()?;
     if !metadata.is_dir() {
@@ -107,7 +107,7 @@ pub(super) fn records_of(data: &Path) -> Result<String> {
         write!(names, "{}/{}/", identity(&entry.metadata()?), entry.file_name().to_string_lossy())?;
         below.push_str(&records_of(&entry.path())?);
     }
-    Ok(format!("{} {FOLDER}{names}\n{below}", identity(&metadata)))
+    Ok(format!("{} {DIRECTORY}{names}\n{below}", identity(&metadata)))
 }
 
 impl Synced {
@@ -119,8 +119,8 @@ impl Synced {
         for line in records.lines() {
             let invalid = || format!("invalid sync record: {line}");
             let (file, what) = line.split_once(' ').with_context(invalid)?;
-            if let Some(names) = what.strip_prefix(FOLDER) {
-                synced.folders.insert(file.into(), parse_names(names).with_context(invalid)?);
+            if let Some(names) = what.strip_prefix(DIRECTORY) {
+                synced.directories.insert(file.into(), parse_names(names).with_context(invalid)?);
             } else if what == FAILED {
                 failed.insert(file);
             } else if what != SLOW && !failed.contains(file) {
@@ -130,26 +130,26 @@ impl Synced {
         Ok(synced)
     }
 
-    fn lose_names(&self, folder: &Path, lost: &mut Lost) -> Result<()> {
+    fn lose_names(&self, directory: &Path, lost: &mut Lost) -> Result<()> {
         let nothing = BTreeMap::new();
-        let synced = self.folders.get(&identity(&folder.metadata()?)).unwrap_or(&nothing);
-        for entry in fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()? {
+        let synced = self.directories.get(&identity(&directory.metadata()?)).unwrap_or(&nothing);
+        for entry in fs::read_dir(directory)?.collect::<Result<Vec<_>, _>>()? {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             let file = identity(&entry.metadata()?);
-            let is_folder = entry.file_type()?.is_dir();
+            let is_directory = entry.file_type()?.is_dir();
             // The name may have belonged to another file before. That one does not come back.
             if synced.contains_key(&name) {
-                if is_folder {
+                if is_directory {
                     self.lose_names(&path, lost)?;
                 }
                 continue;
             }
             lost.names += 1;
-            let earlier = synced.iter().find(|(earlier, of)| **of == file && !folder.join(earlier).exists());
+            let earlier = synced.iter().find(|(earlier, of)| **of == file && !directory.join(earlier).exists());
             match earlier {
-                Some((earlier, _)) => fs::rename(path, folder.join(earlier))?,
-                None if is_folder => fs::remove_dir_all(path)?,
+                Some((earlier, _)) => fs::rename(path, directory.join(earlier))?,
+                None if is_directory => fs::remove_dir_all(path)?,
                 None => fs::remove_file(path)?,
             }
         }
@@ -167,14 +167,14 @@ fn parse_names(line: &str) -> Option<BTreeMap<String, Identity>> {
     Some(names)
 }
 
-/// All files below a folder, sorted by path.
-pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+/// All files below a directory, sorted by path.
+pub fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(&directory).with_context(|| format!("cannot read {}", directory.display()))? {
             let path = entry?.path();
-            if path.is_dir() { folders.push(path) } else { files.push(path) }
+            if path.is_dir() { directories.push(path) } else { files.push(path) }
         }
     }
     files.sort();

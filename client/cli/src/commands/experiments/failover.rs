@@ -41,7 +41,7 @@ use crate::{
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
-        make_folder, or_dash,
+        make_directory, or_dash,
         terminal::live_line,
         verdicts::CheckReport,
         write_file, write_json,
@@ -242,8 +242,8 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     if args.how == How::Transfer && args.victim != Victim::Leader {
         bail!(CliError::new(Exit::Usage, "only a leader can transfer its leadership; use --victim leader"));
     }
-    if let Some(folder) = &args.out {
-        make_folder(folder)?;
+    if let Some(directory) = &args.out {
+        make_directory(directory)?;
     }
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
@@ -256,9 +256,9 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let rounds = async |stocks| experiment.guard.protect(experiment.run(stocks)).await;
     let report = args.stocks.run(context, Policy::Own.into(), rounds).await?;
     context.printer.print(&report);
-    if let Some(folder) = &args.out {
-        write_json(folder, "failover.json", &report)?;
-        write_file(folder, "failover.svg", report.charts())?;
+    if let Some(directory) = &args.out {
+        write_json(directory, "failover.json", &report)?;
+        write_file(directory, "failover.svg", report.charts())?;
     }
     let kept = format!("the acknowledged orders are in {}", experiment.records.display());
     if let Some(complaint) = report.rounds.iter().find_map(|round| round.clients.complaint()) {

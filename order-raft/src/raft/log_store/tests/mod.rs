@@ -12,12 +12,12 @@ use super::{
     *,
 };
 
-fn path(folder: &TempDir) -> std::path::PathBuf {
-    folder.path().join("raft")
+fn path(directory: &TempDir) -> std::path::PathBuf {
+    directory.path().join("raft")
 }
 
-fn open(folder: &TempDir) -> LogStore {
-    LogStore::open(&path(folder), |message| panic!("fatal: {message}")).unwrap()
+fn open(directory: &TempDir) -> LogStore {
+    LogStore::open(&path(directory), |message| panic!("fatal: {message}")).unwrap()
 }
 
 async fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send) {
@@ -32,8 +32,8 @@ async fn all(log: &mut LogStore) -> Vec<Entry> {
 
 #[tokio::test]
 async fn the_log_survives_a_restart() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| normal(1, index, 100))).await;
     let vote = Vote::new(3, RaftId::initial(2));
     log.save_vote(&vote).await.unwrap();
@@ -42,7 +42,7 @@ async fn the_log_survives_a_restart() {
     let bounds = log.bounds();
     log.close().await.unwrap();
 
-    let mut log = open(&folder);
+    let mut log = open(&directory);
     assert_eq!(all(&mut log).await, written);
     assert_eq!(log.bounds(), bounds);
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
@@ -51,8 +51,8 @@ async fn the_log_survives_a_restart() {
 
 #[tokio::test]
 async fn a_purge_deletes_a_file_only_if_all_its_entries_are_purged() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| normal(1, index, 100))).await;
     log.db.compact();
 
@@ -67,8 +67,8 @@ async fn a_purge_deletes_a_file_only_if_all_its_entries_are_purged() {
 
 #[tokio::test]
 async fn the_committed_log_id_is_written_with_the_next_entries() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, [blank(1, 0)]).await;
     log.save_committed(Some(log_id(1, 0))).await.unwrap();
     let stored = |log: &LogStore| log.db.meta_record::<Option<LogId>>(COMMITTED).unwrap().flatten();
@@ -79,14 +79,14 @@ async fn the_committed_log_id_is_written_with_the_next_entries() {
 
 #[tokio::test]
 async fn truncated_entries_stay_removed_and_can_be_replaced() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.truncate_after(Some(log_id(1, 5))).await.unwrap();
     append(&mut log, [blank(2, 6)]).await;
     drop(log);
 
-    let mut log = open(&folder);
+    let mut log = open(&directory);
     assert_eq!(indexes(&all(&mut log).await), [0, 1, 2, 3, 4, 5, 6]);
     assert_eq!(log.bounds().last, Some(log_id(2, 6)));
     log.truncate_after(None).await.unwrap();
@@ -96,14 +96,14 @@ async fn truncated_entries_stay_removed_and_can_be_replaced() {
 
 #[tokio::test]
 async fn purged_entries_stay_removed() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.purge(log_id(1, 5)).await.unwrap();
     assert_eq!(indexes(&all(&mut log).await), [6, 7, 8, 9]);
     drop(log);
 
-    let mut log = open(&folder);
+    let mut log = open(&directory);
     assert_eq!(indexes(&all(&mut log).await), [6, 7, 8, 9]);
     let expected = LogBounds { first: Some(6), last: Some(log_id(1, 9)), purged: Some(log_id(1, 5)) };
     assert_eq!(log.bounds(), expected);
@@ -111,23 +111,23 @@ async fn purged_entries_stay_removed() {
 
 #[tokio::test]
 async fn after_a_purge_past_the_end_the_log_continues_there() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.purge(log_id(2, 20)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(2, 20)));
     append(&mut log, [blank(2, 21)]).await;
     drop(log);
 
-    let mut log = open(&folder);
+    let mut log = open(&directory);
     assert_eq!(indexes(&all(&mut log).await), [21]);
     assert_eq!(log.bounds().purged, Some(log_id(2, 20)));
 }
 
 #[tokio::test]
 async fn a_repeated_older_purge_changes_nothing() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.purge(log_id(1, 5)).await.unwrap();
     let bounds = log.bounds();
@@ -137,8 +137,8 @@ async fn a_repeated_older_purge_changes_nothing() {
 
 #[tokio::test]
 async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| normal(1, index, 300_000))).await;
     append(&mut log, [normal(1, 10, 2 * MESSAGE_ENTRIES_BYTES_MAX)]).await;
     for _ in ["from memory", "from disk"] {
@@ -147,18 +147,18 @@ async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
         assert_eq!(indexes(&log.limited_get_log_entries(10, 11).await.unwrap()), [10]);
         assert_eq!(all(&mut log).await.len(), 11);
         drop(log);
-        log = open(&folder);
+        log = open(&directory);
     }
 }
 
 #[tokio::test]
 async fn pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     // Three of these fit into one step.
     let entries = Vec::from_iter((0..11).map(|index| normal(1, index, MESSAGE_ENTRIES_BYTES_MAX / 4)));
-    append(&mut open(&folder), entries[..5].to_vec()).await;
+    append(&mut open(&directory), entries[..5].to_vec()).await;
     // Only the entries from 5 on are in the cache.
-    let mut log = open(&folder);
+    let mut log = open(&directory);
     append(&mut log, entries[5..].to_vec()).await;
     let pages = [None, Some(2), Some(5), Some(8), Some(10)].map(|after| indexes(&log.entries(after, 100).unwrap()));
     assert_eq!(pages, [vec![0, 1, 2], vec![3, 4, 5], vec![6, 7, 8], vec![9, 10], vec![]]);
@@ -168,8 +168,8 @@ async fn pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
 
 #[tokio::test]
 async fn entries_are_listed_from_the_first_unpurged_one() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     assert_eq!(indexes(&log.entries(Some(3), 2).unwrap()), [4, 5]);
     log.purge(log_id(1, 5)).await.unwrap();
@@ -179,8 +179,8 @@ async fn entries_are_listed_from_the_first_unpurged_one() {
 
 #[tokio::test]
 async fn an_entry_that_would_leave_a_gap_is_rejected() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..3).map(|index| blank(1, index))).await;
     let error = log.append([blank(1, 4)], IOFlushed::noop()).await.unwrap_err();
     assert!(error.to_string().contains("entry 3 must be appended next, not entry 4"), "{error}");
@@ -189,66 +189,66 @@ async fn an_entry_that_would_leave_a_gap_is_rejected() {
 
 #[tokio::test]
 async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     drop(log);
-    remove_entry(&folder, 4);
-    let (mut log, fatal) = open_collecting_errors(&folder);
+    remove_entry(&directory, 4);
+    let (mut log, fatal) = open_collecting_errors(&directory);
     assert_eq!(indexes(&log.try_get_log_entries(5..8).await.unwrap()), [5, 6, 7]);
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
-    assert!(error.contains(path(&folder).to_str().unwrap()), "{error}");
+    assert!(error.contains(path(&directory).to_str().unwrap()), "{error}");
     assert_eq!(*fatal.lock(), [Fault::damaged(error)]);
 }
 
 /// Opens a log, and collects its fatal errors.
-fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<Fault>>>) {
+fn open_collecting_errors(directory: &TempDir) -> (LogStore, Arc<Mutex<Vec<Fault>>>) {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let errors = Arc::clone(&fatal);
-    let log = LogStore::open(&path(folder), move |message| errors.lock().push(message)).unwrap();
+    let log = LogStore::open(&path(directory), move |message| errors.lock().push(message)).unwrap();
     (log, fatal)
 }
 
 #[tokio::test]
 async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..200).map(|index| normal(1, index, 1_000))).await;
     drop(log);
     // Opening the log again moves the entries from the write-ahead log to an SST file.
-    drop(open(&folder));
-    let file = largest_sst(&path(&folder));
+    drop(open(&directory));
+    let file = largest_sst(&path(&directory));
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&file, bytes).unwrap();
-    let (mut log, fatal) = open_collecting_errors(&folder);
+    let (mut log, fatal) = open_collecting_errors(&directory);
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
     assert!(error.contains("Corruption") && fatal.lock()[0].is_untrusted(), "{error}");
     assert_eq!(fatal.lock().len(), 1);
     assert_eq!(log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err().to_string(), error);
 }
 
-fn largest_sst(folder: &Path) -> std::path::PathBuf {
-    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn largest_sst(directory: &Path) -> std::path::PathBuf {
+    let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
     tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap()
 }
 
 #[tokio::test]
 async fn a_log_without_its_first_entry_does_not_open() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     drop(log);
-    remove_entry(&folder, 0);
-    let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
+    remove_entry(&directory, 0);
+    let error = LogStore::open(&path(&directory), |_| {}).unwrap_err().to_string();
     assert!(error.contains("it begins with entry 1 instead of 0"), "{error}");
 }
 
-fn remove_entry(folder: &TempDir, index: u64) {
-    let db = database::Database::open(&path(folder)).unwrap();
+fn remove_entry(directory: &TempDir, index: u64) {
+    let db = database::Database::open(&path(directory)).unwrap();
     let mut changes = database::LogBatch::default();
     db.delete_entries(&mut changes, index, index + 1);
     db.write(changes).unwrap();
@@ -257,7 +257,7 @@ fn remove_entry(folder: &TempDir, index: u64) {
 
 #[tokio::test]
 async fn nothing_is_acknowledged_after_a_failed_sync() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let calls = Arc::new(AtomicUsize::new(0));
     let message = Arc::new(Mutex::new(String::new()));
     let call_count = Arc::clone(&calls);
@@ -267,7 +267,7 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
         *fatal.lock() = fault.message;
     };
     let failing = || Err(io::Error::other("no space left on device").into());
-    let mut log = LogStore::open_with_sync(&path(&folder), on_fatal, move |_| failing()).unwrap();
+    let mut log = LogStore::open_with_sync(&path(&directory), on_fatal, move |_| failing()).unwrap();
 
     let (sender, receiver) = TypeConfig::oneshot();
     log.append([blank(1, 0)], IOFlushed::signal(sender)).await.unwrap();
@@ -280,27 +280,27 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
         let error = result.unwrap_err().to_string();
         assert!(error.contains("cannot sync the Raft log") && error.contains("no space left on device"), "{error}");
     }
-    assert_eq!(SyncMark::read(&path(&folder)).unwrap(), Some(SyncMark::default()));
+    assert_eq!(SyncMark::read(&path(&directory)).unwrap(), Some(SyncMark::default()));
     assert_eq!(calls.load(Ordering::SeqCst), 1);
     assert!(message.lock().contains("no space left on device"));
 }
 
-fn write_ahead_log(folder: &TempDir) -> std::path::PathBuf {
-    let files = std::fs::read_dir(path(folder)).unwrap().map(|entry| entry.unwrap().path());
+fn write_ahead_log(directory: &TempDir) -> std::path::PathBuf {
+    let files = std::fs::read_dir(path(directory)).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap()
 }
 
 #[tokio::test]
 async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
     for ends_with_vote in [false, true] {
-        let folder = TempDir::new().unwrap();
-        let mut log = open(&folder);
+        let directory = TempDir::new().unwrap();
+        let mut log = open(&directory);
         append(&mut log, [blank(1, 0)]).await;
         append(&mut log, [blank(1, 1)]).await;
         if ends_with_vote {
             log.save_vote(&Vote::new(2, RaftId::initial(2))).await.unwrap();
         }
-        let file = write_ahead_log(&folder);
+        let file = write_ahead_log(&directory);
         let intact = std::fs::read(&file).unwrap();
         drop(log);
         for position in 0..intact.len() {
@@ -308,7 +308,7 @@ async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
             flipped[position] ^= 0x10;
             for bytes in [&flipped, &intact[..position]] {
                 std::fs::write(&file, bytes).unwrap();
-                let error = LogStore::open(&path(&folder), |_| {}).unwrap_err();
+                let error = LogStore::open(&path(&directory), |_| {}).unwrap_err();
                 let Fault { kind, message } = Fault::within(&error).unwrap();
                 let reasons = ["was synced", "Corruption", "has a record of an invalid type"];
                 let has_reason = reasons.iter().any(|reason| message.contains(reason));
@@ -328,11 +328,11 @@ async fn a_power_failure_may_leave_anything_after_the_last_sync() {
         |bytes, synced| bytes[synced..].fill(0x5a),
     ];
     for tear in tears {
-        let folder = TempDir::new().unwrap();
-        let mut log = open(&folder);
+        let directory = TempDir::new().unwrap();
+        let mut log = open(&directory);
         append(&mut log, [blank(1, 0)]).await;
-        let file = write_ahead_log(&folder);
-        let mark = folder.path().join(SYNC_MARK_FILE);
+        let file = write_ahead_log(&directory);
+        let mark = directory.path().join(SYNC_MARK_FILE);
         let synced = std::fs::read(&file).unwrap().len();
         let old_mark = std::fs::read(&mark).unwrap();
         append(&mut log, [normal(1, 1, 40_000)]).await;
@@ -342,14 +342,14 @@ async fn a_power_failure_may_leave_anything_after_the_last_sync() {
         tear(&mut bytes, synced);
         std::fs::write(file, bytes).unwrap();
         std::fs::write(mark, old_mark).unwrap();
-        assert_eq!(indexes(&all(&mut open(&folder)).await), [0]);
+        assert_eq!(indexes(&all(&mut open(&directory)).await), [0]);
     }
 }
 
 #[tokio::test]
 async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
     append(&mut log, [blank(1, 0), blank(5, 1), blank(5, 2)]).await;
     log.truncate_after(Some(log_id(5, 1))).await.unwrap();
     check_complete(&log.db).unwrap();
@@ -359,12 +359,12 @@ async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
 
 #[test]
 fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
-    let folder = TempDir::new().unwrap();
-    drop(database::Database::open(&path(&folder)).unwrap());
-    drop(open(&folder));
-    std::fs::remove_file(folder.path().join(SYNC_MARK_FILE)).unwrap();
-    let fault = Fault::within(&LogStore::open(&path(&folder), |_| {}).unwrap_err());
-    assert_eq!(fault, Some(damaged(&path(&folder), "the file 'synced' beside it is missing").into()));
+    let directory = TempDir::new().unwrap();
+    drop(database::Database::open(&path(&directory)).unwrap());
+    drop(open(&directory));
+    std::fs::remove_file(directory.path().join(SYNC_MARK_FILE)).unwrap();
+    let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
+    assert_eq!(fault, Some(damaged(&path(&directory), "the file 'synced' beside it is missing").into()));
 }
 
 impl LogStore {

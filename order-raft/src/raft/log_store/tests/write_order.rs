@@ -67,13 +67,13 @@ struct SlowLog {
     log: LogStore,
     /// What the log had when [`Self::open`] returned.
     before: Written,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl SlowLog {
     /// Opens a log with a vote of term 2 and the entries 0 to 5 of that term, all of them durable.
     async fn open() -> Self {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let (begin, begun) = unbounded_channel();
         let (finish, finished) = mpsc::channel();
         let sync = move |db: &Database| {
@@ -82,13 +82,14 @@ impl SlowLog {
             let _ = finished.recv();
             db.sync()
         };
-        let mut log = LogStore::open_with_sync(&folder.path().join("raft"), |fault| panic!("{fault}"), sync).unwrap();
+        let mut log =
+            LogStore::open_with_sync(&directory.path().join("raft"), |fault| panic!("{fault}"), sync).unwrap();
         let mut disk = Disk { begun, finish };
         disk.syncs_of(log.save_vote(&vote(2))).await;
         disk.syncs_of(async { append(&mut log, 0..=5).await.await.unwrap() }).await;
         let before = Written::to(&log.db);
         assert_eq!(before.mark, mark(2, 5));
-        Self { disk, log, before, _folder: folder }
+        Self { disk, log, before, _directory: directory }
     }
 }
 

@@ -33,10 +33,10 @@ fn begin() {
         panic!("unknown target '{name}'; set {TARGET_NAME} to one of: scripts/check/fuzz --list")
     };
     TARGET.get_or_init(|| found);
-    let Some(folder) = env::var_os(SEEDS) else { return };
-    fs::create_dir_all(&folder).expect("the directory for seeds can be created");
+    let Some(directory) = env::var_os(SEEDS) else { return };
+    fs::create_dir_all(&directory).expect("the directory for seeds can be created");
     for (number, seed) in (found.seeds)().iter().enumerate() {
-        fs::write(Path::new(&folder).join(format!("seed-{number:02}")), seed).expect("a seed can be written");
+        fs::write(Path::new(&directory).join(format!("seed-{number:02}")), seed).expect("a seed can be written");
     }
 }
 

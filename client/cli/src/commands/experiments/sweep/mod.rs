@@ -59,7 +59,7 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Exit},
-        make_folder,
+        make_directory,
         terminal::{Signals, live_line, print_note},
         write_file, write_json,
     },
@@ -117,8 +117,8 @@ pub struct SweepArgs {
 
 /// Runs `bazaar sweep` and prints its report. With `--out`, also writes the report as JSON and as charts.
 pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
-    if let Some(folder) = &args.out {
-        make_folder(folder)?;
+    if let Some(directory) = &args.out {
+        make_directory(directory)?;
     }
     let uncached = args.url_uncached.as_deref().map(|url| context.at(url)).transpose()?;
     let uncached = uncached.as_ref().map(|context| &context.frontend);
@@ -126,12 +126,16 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
     let needs = Needs { policy: Policy::OwnOrAsk, second_frontend: uncached, wait: RETRY_BUDGET };
     let report = args.stocks.run(context, needs, sweep).await?;
     context.printer.print(&report);
-    if let Some(folder) = &args.out {
-        write_json(folder, "sweep.json", &report)?;
+    if let Some(directory) = &args.out {
+        write_json(directory, "sweep.json", &report)?;
         for request in Request::ALL {
-            write_file(folder, &format!("{}.svg", request.name().replace(' ', "-")), report.latency_charts(request))?;
+            write_file(
+                directory,
+                &format!("{}.svg", request.name().replace(' ', "-")),
+                report.latency_charts(request),
+            )?;
         }
-        write_file(folder, "run.svg", report.run_chart())?;
+        write_file(directory, "run.svg", report.run_chart())?;
     }
     Ok(())
 }

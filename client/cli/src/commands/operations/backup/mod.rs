@@ -172,8 +172,8 @@ async fn save(
     make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
     let draft = DraftFile::begin_as(&file, path.join(series::PARTIAL))?;
-    let folder = path.to_owned();
-    let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, folder))).await?;
+    let directory = path.to_owned();
+    let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, directory))).await?;
     // Old backups are deleted only after the new one is complete, so a failed backup never costs a good one.
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);

@@ -28,31 +28,31 @@ pub(super) fn name_at(utc: OffsetDateTime) -> String {
     format!("orders-{}T{hour:02}{minute:02}{second:02}.{milli:03}Z.backup", utc.date())
 }
 
-/// Wraps the download of a backup, and fails when the disk of `folder` is nearly full.
+/// Wraps the download of a backup, and fails when the disk of `directory` is nearly full.
 ///
 /// Backups with `--keep` usually run unattended, often on the disk of a replica. If they filled that disk, the replica
 /// would have to stop taking trades.
 pub(super) struct WhileRoom<R> {
     input: R,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The bytes read so far. They serve as an estimate of the replica's data, which is at least as large as its
     /// backup.
     bytes: u64,
 }
 
 impl<R> WhileRoom<R> {
-    pub(super) fn new(input: R, folder: PathBuf) -> Self {
-        Self { input, folder, bytes: 0 }
+    pub(super) fn new(input: R, directory: PathBuf) -> Self {
+        Self { input, directory, bytes: 0 }
     }
 }
 
 impl<R: Read> Read for WhileRoom<R> {
     /// Reads the next bytes of the download. Fails if the disk no longer has the free space that a replica needs.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !has_room_for_replica(&self.folder, self.bytes) {
+        if !has_room_for_replica(&self.directory, self.bytes) {
             let text = format!(
                 "the disk of {} is nearly full; delete old backups, or choose another directory",
-                self.folder.display()
+                self.directory.display()
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
@@ -62,10 +62,10 @@ impl<R: Read> Read for WhileRoom<R> {
     }
 }
 
-/// Lists the backups in `folder` other than `new`, the newest first.
-fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
+/// Lists the backups in `directory` other than `new`, the newest first.
+fn others(directory: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     let mut others = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    for entry in fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))? {
         let entry = entry?;
         // Replace each digit with 0, so that the name of every backup becomes equal to `PATTERN`.
         let pattern = entry.file_name().to_string_lossy().replace(|letter: char| letter.is_ascii_digit(), "0");
@@ -78,13 +78,13 @@ fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     Ok(others)
 }
 
-/// Deletes the oldest backups in `folder` until `keep` are left. The backup `new` always stays, even if a wrong clock
+/// Deletes the oldest backups in `directory` until `keep` are left. The backup `new` always stays, even if a wrong clock
 /// makes it look old.
 ///
 /// `supersedes` says whether `new` contains everything in an older file. If it does not, that file is neither counted
 /// nor deleted. Returns the number of such files.
 pub(super) async fn prune(
-    folder: &Path,
+    directory: &Path,
     new: &Path,
     keep: NonZeroUsize,
     supersedes: impl AsyncFn(&Path) -> bool,
@@ -92,7 +92,7 @@ pub(super) async fn prune(
     // The new backup counts as the first one that is kept.
     let mut kept = 1;
     let mut unrelated = 0;
-    for old in others(folder, new)? {
+    for old in others(directory, new)? {
         if !supersedes(&old).await {
             unrelated += 1;
         } else if kept < keep.get() {
@@ -121,12 +121,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_new_backup_the_newest_others_and_foreign_files_stay() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let names = [1, 9, 10, 100_000].map(|unix_s| name_at(OffsetDateTime::from_unix_timestamp(unix_s).unwrap()));
         let names = names.iter().map(String::as_str).chain(["orders-1.backup"]);
-        let files: Vec<PathBuf> = names.map(|name| folder.path().join(name)).collect();
+        let files: Vec<PathBuf> = names.map(|name| directory.path().join(name)).collect();
         files.iter().for_each(|file| fs::write(file, "").unwrap());
-        prune(folder.path(), &files[0], NonZeroUsize::new(3).unwrap(), async |_| true).await.unwrap();
+        prune(directory.path(), &files[0], NonZeroUsize::new(3).unwrap(), async |_| true).await.unwrap();
         assert_eq!(files.iter().map(|file| file.exists()).collect::<Vec<_>>(), [true, false, true, true, true]);
     }
 }

@@ -259,8 +259,11 @@ impl DraftFile {
             .with_context(|| format!("cannot rename {} to {shown}", self.partial.display()))?;
         self.is_kept = true;
         // Sync the directory too, so that the new name survives a power failure.
-        let folder = self.file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder).and_then(|folder| folder.sync_all()).with_context(|| format!("cannot sync {shown}"))?;
+        let directory =
+            self.file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(directory)
+            .and_then(|directory| directory.sync_all())
+            .with_context(|| format!("cannot sync {shown}"))?;
         Ok(verified)
     }
 }
@@ -337,9 +340,9 @@ mod tests {
             data_format: 6,
             files: Vec::new(),
         };
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("000007.sst"), content).unwrap();
-        let dir = SnapshotDir { path: folder.path().to_owned() };
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("000007.sst"), content).unwrap();
+        let dir = SnapshotDir { path: directory.path().to_owned() };
         let manifest = Manifest { files: dir.files().unwrap(), ..manifest };
         let mut bytes = Vec::new();
         Archive::new(&manifest, dir).unwrap().read_to_end(&mut bytes).unwrap();
@@ -348,8 +351,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_backup_is_kept_only_if_it_is_complete_and_intact() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("backup");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
         let archive = archive();
         let write = || {
             let draft = DraftFile::begin(&file).unwrap();
@@ -365,28 +368,28 @@ mod tests {
         ] {
             let error = receive(response(vec![chunk], aborts).await, write()).await.unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");
-            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+            assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         }
         // The file of an interrupted backup may have another mode.
-        let left = folder.path().join("backup.partial");
+        let left = directory.path().join("backup.partial");
         fs::write(&left, "half").unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
         let chunks = archive.chunks(archive.len() / (2 * CHUNKS_WAITING_MAX + 1)).map(Bytes::copy_from_slice).collect();
         receive(response(chunks, false).await, write()).await.unwrap();
         assert_eq!(fs::read(&file).unwrap(), archive);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn a_backup_is_synced_before_it_gets_its_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut draft = DraftFile::begin(&folder.path().join("backup")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut draft = DraftFile::begin(&directory.path().join("backup")).unwrap();
         // This file takes every write, but cannot be synced.
         draft.output = File::options().write(true).open("/dev/null").unwrap();
         let error = draft.fill(&archive()[..]).unwrap_err().to_string();
         assert!(error.starts_with("cannot sync"), "{error}");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
     fn health(id: ReplicaId, role: Role, ready: bool, applied: u64) -> Health {
@@ -432,13 +435,13 @@ mod tests {
 
     #[test]
     fn an_incomplete_backup_leaves_no_file_and_existing_files_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("backup");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
         let draft = DraftFile::begin(&file).unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
         let error = draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
         assert_eq!(error.to_string(), "truncated: the file ends in the header");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         fs::write(&file, "letters").unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));
         assert_eq!(fs::read(&file).unwrap(), b"letters");

@@ -116,11 +116,11 @@ pub enum CertsAction {
     },
     /// List the certificates and when they expire.
     #[command(after_help = SHOW_EXAMPLES)]
-    Show(FolderArgs),
+    Show(DirectoryArgs),
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct FolderArgs {
+pub struct DirectoryArgs {
     /// Directory of the keys and certificates.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     pub dir: PathBuf,
@@ -129,7 +129,7 @@ pub struct FolderArgs {
 #[derive(Debug, Clone, Args)]
 pub struct IssueArgs {
     #[command(flatten)]
-    pub folder: FolderArgs,
+    pub directory: DirectoryArgs,
     /// Additional host name or IP address of the processes. Can be repeated.
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
@@ -162,19 +162,19 @@ impl Subject {
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
         CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
-            show::run(context, &args.folder.dir)?;
+            show::run(context, &args.directory.dir)?;
             crate::output::terminal::print_note("all certificates exist already; nothing changed");
         }
         CertsAction::Init(args) => context.printer.print(&init(&context.cluster()?, args)?),
         CertsAction::Renew(args) => context.printer.print(&renew(&context.cluster()?, args)?),
         CertsAction::Rotate { step, args } => {
             let config = context.cluster()?;
-            step.apply(&args.folder.dir.join(AUTHORITY_KEY), &args.folder.dir.join(AUTHORITY))?;
+            step.apply(&args.directory.dir.join(AUTHORITY_KEY), &args.directory.dir.join(AUTHORITY))?;
             match step {
                 rotate::Step::Sign => context.printer.print(&renew(&config, args)?),
-                _ => show::run(context, &args.folder.dir)?,
+                _ => show::run(context, &args.directory.dir)?,
             }
-            step.finish(&args.folder.dir.join(AUTHORITY_KEY))?;
+            step.finish(&args.directory.dir.join(AUTHORITY_KEY))?;
             crate::output::terminal::print_note(step.advice());
         }
         CertsAction::Show(args) => show::run(context, &args.dir)?,
@@ -187,7 +187,7 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
     // loopback, so make the certificates valid for the loopback names too.
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-    let args = IssueArgs { folder: FolderArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
+    let args = IssueArgs { directory: DirectoryArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
     if dir.join(AUTHORITY_KEY).exists() {
         renew(config, &args)?;
     } else {
@@ -199,7 +199,7 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
 /// Whether `init` has nothing left to do: the authority exists, and every subject has a key and a certificate for all
 /// its hosts.
 fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
-    let dir = &args.folder.dir;
+    let dir = &args.directory.dir;
     let exists = |subject: &Subject| {
         let names = issue::names_of_file(&certificate_of(dir, subject.identity));
         names.is_ok_and(|names| names.is_superset(&subject.hosts))
@@ -210,7 +210,7 @@ fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
 
 /// Creates an authority, and a key and a certificate for every subject. Fails if one of the files exists.
 fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
-    let dir = &args.folder.dir;
+    let dir = &args.directory.dir;
     let subjects = subjects(config, &args.hosts);
     if dir.join(AUTHORITY_KEY).exists() {
         bail!(
@@ -231,7 +231,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
 
 /// Replaces the key and the certificate of every subject, and signs with the existing authority.
 fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
-    let dir = &args.folder.dir;
+    let dir = &args.directory.dir;
     let key = dir.join(AUTHORITY_KEY);
     let pem = std::fs::read_to_string(&key).map_err(|error| {
         anyhow!(

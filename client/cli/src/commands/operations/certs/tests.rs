@@ -35,7 +35,7 @@ fn certificates_have_all_hosts_of_their_process() {
 }
 
 fn arguments(dir: &Path) -> IssueArgs {
-    IssueArgs { folder: FolderArgs { dir: dir.join("certs") }, hosts: Vec::new(), days: 90 }
+    IssueArgs { directory: DirectoryArgs { dir: dir.join("certs") }, hosts: Vec::new(), days: 90 }
 }
 
 fn initialised(dir: &Path) -> Result<Issued> {

@@ -1,6 +1,6 @@
 //! `bazaar cluster`: runs all processes of the configuration on this machine.
 //!
-//! This folder has the subcommands and their output. The mechanics of finding, starting and signalling processes are in
+//! This directory has the subcommands and their output. The mechanics of finding, starting and signalling processes are in
 //! [`crate::local_cluster`]. Begin reading at [`run`], which leads to every subcommand. The longer ones have their own
 //! files: `start`, `secure` for `start --secure`, and `replace`.
 //!
@@ -283,17 +283,17 @@ async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, wo
 /// Stops all processes of the cluster, and returns a message for the user. This works even if the configuration is
 /// invalid or the data directory has been deleted.
 async fn stop(cluster: &LocalCluster) -> Result<String> {
-    let folder = &cluster.folder;
-    let _lock = if folder.exists()? { Some(folder.lock().await?) } else { None };
-    Ok(if folder.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
+    let directory = &cluster.directory;
+    let _lock = if directory.exists()? { Some(directory.lock().await?) } else { None };
+    Ok(if directory.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
 }
 
 /// Stops the cluster and deletes its data. Unless `is_confirmed` is set, it asks the user first. Returns a message for
 /// the user.
 async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
-    let folder = &cluster.folder;
+    let directory = &cluster.directory;
     let data = cluster.data().display();
-    if !folder.exists()? && folder.data_directories()?.is_empty() {
+    if !directory.exists()? && directory.data_directories()?.is_empty() {
         return Ok(format!("{}; there is no data to delete", stop(cluster).await?));
     }
     if !is_confirmed {
@@ -302,12 +302,12 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
         let agrees = confirm(&format!("This {what}. Continue?")).await?;
         ensure!(agrees, CliError::new(Exit::Usage, "not confirmed; nothing changed"));
     }
-    // A restored cluster that was never started has no folder for the lock file yet, so create the folder.
-    folder.make()?;
-    let _lock = folder.lock().await?;
-    folder.stop_all().await?;
-    let was_secure = Credentials::of(folder).is_some();
-    if folder.clear()? == 0 {
+    // A restored cluster that was never started has no directory for the lock file yet, so create the directory.
+    directory.make()?;
+    let _lock = directory.lock().await?;
+    directory.stop_all().await?;
+    let was_secure = Credentials::of(directory).is_some();
+    if directory.clear()? == 0 {
         return Ok(format!("there is no data to delete in {data}; nothing changed"));
     }
     if was_secure {
@@ -359,10 +359,10 @@ impl Report for ClusterStatus {
 
 /// Prints whether each process is running, paused, isolated or stopped, followed by the report of `bazaar status`.
 async fn status(cluster: &LocalCluster) -> Result<()> {
-    let LocalCluster { context, folder, .. } = cluster;
+    let LocalCluster { context, directory, .. } = cluster;
     let config = context.cluster()?;
-    let running = folder.all_running()?;
-    let configured = processes(&config, folder.frontends());
+    let running = directory.all_running()?;
+    let configured = processes(&config, directory.frontends());
     let names: BTreeSet<Name> = configured.into_iter().chain(running.keys().copied()).collect();
     let isolated: Vec<Name> = cluster.isolated().await?.into_iter().map(Name::Replica).collect();
     let mut processes = Vec::new();
@@ -393,7 +393,7 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
 
 /// Prints the log of a process by executing `tail` in place of this program. It returns only if that fails.
 fn logs(cluster: &LocalCluster, name: Name, follow: bool) -> Result<()> {
-    let log = cluster.folder.log_file(name);
+    let log = cluster.directory.log_file(name);
     ensure!(log.exists(), "{name} was never started in {}", cluster.data().display());
     let mut tail = std::process::Command::new("tail");
     if follow {

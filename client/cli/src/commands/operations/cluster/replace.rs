@@ -22,13 +22,13 @@ use crate::{
 /// Gives a replica an empty data directory, lets it rejoin the cluster, and prints the new members. If a check fails
 /// beforehand, the replica keeps running with its old data.
 pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()> {
-    let LocalCluster { context, folder, .. } = cluster;
+    let LocalCluster { context, directory, .. } = cluster;
     let config = context.cluster()?;
     configured(&config, id)?;
     let name = Name::Replica(id);
-    ensure!(folder.is_bootstrapped(), "the cluster in {} was never ready; start it first", folder.path.display());
+    ensure!(directory.is_bootstrapped(), "the cluster in {} was never ready; start it first", directory.path.display());
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
-    let lock = folder.lock().await?;
+    let lock = directory.lock().await?;
     // If the replica already waits with an empty directory, an earlier replacement was interrupted. Then skip the
     // restart, and continue with the change of the members.
     if !is_joining(context, &config, id).await {
@@ -44,16 +44,16 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
 /// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user has named
 /// the wrong replica.
 async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
-    let folder = &cluster.folder;
+    let directory = &cluster.directory;
     let server = cluster.check(&[name], config).await?.remove(0);
-    server.must_have_ports(folder)?;
-    let backup = FolderMove::prepare(&folder.data_of(name))?;
-    if let Some(process) = folder.running(name)? {
-        folder.stop(&process).await?;
+    server.must_have_ports(directory)?;
+    let backup = DirectoryMove::prepare(&directory.data_of(name))?;
+    if let Some(process) = directory.running(name)? {
+        directory.stop(&process).await?;
     }
-    let moved = backup.map(FolderMove::run).transpose();
+    let moved = backup.map(DirectoryMove::run).transpose();
     // Start the replica even if the move has failed. It then continues with its old data.
-    server.launch(folder).await?;
+    server.launch(directory).await?;
     if let Some(old) = moved? {
         print_note(&format!("moved the old data of {name} to {}; delete it when you no longer need it", old.display()));
     }
@@ -63,11 +63,11 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
 /// Waits until the restarted replica reports that it has no data and is waiting to become a member.
 async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterConfig) -> Result<()> {
     let name = Name::Replica(id);
-    let folder = &cluster.folder;
+    let directory = &cluster.directory;
     let deadline = Instant::now() + READY_TIMEOUT;
     while !is_joining(&cluster.context, config, id).await {
-        ensure!(folder.running(name)?.is_some(), did_not_start(name, folder));
-        ensure!(Instant::now() < deadline, "{name} does not respond; see {}", folder.log_file(name).display());
+        ensure!(directory.running(name)?.is_some(), did_not_start(name, directory));
+        ensure!(Instant::now() < deadline, "{name} does not respond; see {}", directory.log_file(name).display());
         sleep(PAUSE).await;
     }
     Ok(())
@@ -75,17 +75,17 @@ async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterCon
 
 /// A planned move of a data directory, from its place to a new name beside it, such as `replica-3.replaced-1`.
 #[derive(Debug)]
-struct FolderMove {
+struct DirectoryMove {
     from: PathBuf,
     to: PathBuf,
 }
 
-impl FolderMove {
+impl DirectoryMove {
     /// Creates the target directory. Returns `None` if there is no data directory to move.
-    fn prepare(folder: &Path) -> Result<Option<Self>> {
-        let shown = folder.display();
+    fn prepare(directory: &Path) -> Result<Option<Self>> {
+        let shown = directory.display();
         // Resolve symbolic links and move the real directory, so that the data stays on its disk.
-        let from = match folder.canonicalize() {
+        let from = match directory.canonicalize() {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             from => from.with_context(|| format!("cannot read {shown}"))?,
         };
@@ -120,7 +120,8 @@ mod tests {
     fn a_directory_is_moved_within_its_disk_also_through_a_link() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
-        let moved = |folder: &str| FolderMove::prepare(&path(folder)).unwrap().map(|prepared| prepared.run().unwrap());
+        let moved =
+            |directory: &str| DirectoryMove::prepare(&path(directory)).unwrap().map(|prepared| prepared.run().unwrap());
         fs::create_dir_all(path("disk/3")).unwrap();
         fs::write(path("disk/3/old"), "").unwrap();
         std::os::unix::fs::symlink(path("disk/3"), path("replica-3")).unwrap();
@@ -133,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_mount_point_is_rejected_before_anything_changes() {
-        let error = FolderMove::prepare(Path::new("/dev")).unwrap_err().to_string();
+        let error = DirectoryMove::prepare(Path::new("/dev")).unwrap_err().to_string();
         assert!(error.contains("mount point"), "{error}");
     }
 }

@@ -22,14 +22,14 @@ use crate::{
 /// The shell command that removes the environment variables which the script [`VARIABLES_FILE`] sets.
 pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
 
-/// Makes sure that `folder` has the credentials of a secure local cluster. The certificate authority and the token are
+/// Makes sure that `directory` has the credentials of a secure local cluster. The certificate authority and the token are
 /// created only once. The certificates are issued again at every call, because the configuration may have gained a
 /// replica or a host.
-pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
-    if !folder.exists() {
-        // Fill a temporary folder and then rename it. So an interrupted start leaves no incomplete credentials, and can
+pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
+    if !directory.exists() {
+        // Fill a temporary directory and then rename it. So an interrupted start leaves no incomplete credentials, and can
         // be repeated.
-        let draft = folder.with_extension("new");
+        let draft = directory.with_extension("new");
         let _ = fs::remove_dir_all(&draft);
         files::create_private_dir(&draft)?;
         certs::provide(config, &draft)?;
@@ -42,24 +42,24 @@ pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
                 NewFile::secret(draft.join(TOKENS_FILE), made.entry),
             ],
         )?;
-        fs::rename(&draft, folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::rename(&draft, directory).with_context(|| format!("cannot create {}", directory.display()))?;
     } else {
-        certs::provide(config, folder)?;
+        certs::provide(config, directory)?;
     }
-    let path = path_word(folder);
+    let path = path_word(directory);
     let variables = format!(
         "export BAZAAR_CA={path}/authority.pem\n\
          export BAZAAR_CERTIFICATE={path}/operator.pem\n\
          export BAZAAR_CERTIFICATE_KEY={path}/operator.key\n\
          export BAZAAR_TOKEN=\"$(cat {path}/{TOKEN_FILE})\"\n"
     );
-    files::replace(&[NewFile::secret(folder.join(VARIABLES_FILE), variables)])
+    files::replace(&[NewFile::secret(directory.join(VARIABLES_FILE), variables)])
 }
 
 /// Tells the user how to load the credentials, with some commands to try. The text does not contain the token, because
 /// this output often ends up in logs.
-pub(super) fn instructions(folder: &Path, frontend: &str, raft_state: &str) -> String {
-    let path = path_word(folder);
+pub(super) fn instructions(directory: &Path, frontend: &str, raft_state: &str) -> String {
+    let path = path_word(directory);
     let stocks = advice::command("stocks");
     format!(
         r#"the cluster needs TLS and a token; load them into each shell with the first line, then try the others:

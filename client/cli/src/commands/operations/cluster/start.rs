@@ -49,7 +49,7 @@ struct StartReport {
     raft_state: String,
     /// `None` if the dashboard is off.
     dashboard: Option<String>,
-    /// The folder with the certificates and the token of `--secure`.
+    /// The directory with the certificates and the token of `--secure`.
     credentials: Option<PathBuf>,
     /// The commands that would add the stocks which are in the stocks file but not in the cluster. Such stocks exist
     /// because that file is applied only at the first start.
@@ -67,8 +67,8 @@ impl Report for StartReport {
         text += &format!("the cluster is ready, replica {leader} leads\n  frontend:      {}", urls.join(", "));
         dashboard.iter().for_each(|url| text += &format!("\n  dashboard:     {url}"));
         text += &format!("\n  Raft state:    {raft_state}\n  data and logs: {}", data.display());
-        if let Some(folder) = credentials {
-            text += &format!("\n{}", secure::instructions(folder, &urls[0], raft_state));
+        if let Some(directory) = credentials {
+            text += &format!("\n{}", secure::instructions(directory, &urls[0], raft_state));
         }
         if !unlisted_stocks.is_empty() {
             text += "\nsome stocks in the stocks file are not listed, because the file is used only at the first start; to \
@@ -82,28 +82,28 @@ impl Report for StartReport {
 /// Starts all processes that are not running, and waits until the cluster is ready. If that fails, it stops the
 /// processes that it has started.
 pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()> {
-    let LocalCluster { context, folder } = cluster;
+    let LocalCluster { context, directory } = cluster;
     let config = context.cluster()?;
-    folder.make()?;
-    let lock = folder.lock().await?;
+    directory.make()?;
+    let lock = directory.lock().await?;
     cluster.must_have_its_data()?;
-    let running = folder.all_running()?;
-    if !folder.is_bootstrapped() {
-        folder.remove_stray_notes()?;
+    let running = directory.all_running()?;
+    if !directory.is_bootstrapped() {
+        directory.remove_stray_notes()?;
     }
     // `highest` is the highest number of a running frontend, or 1 if none runs. Frontends sort last among the names.
     let highest = if let Some((Name::Frontend(number), _)) = running.last_key_value() { *number } else { 1 };
-    let frontends = args.frontends.unwrap_or_else(|| folder.frontends().max(highest));
+    let frontends = args.frontends.unwrap_or_else(|| directory.frontends().max(highest));
     if highest > frontends {
         bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
     }
-    folder.choose_cluster_id()?;
-    folder.choose_token()?;
+    directory.choose_cluster_id()?;
+    directory.choose_token()?;
     let names = processes(&config, frontends);
     let is_complete = names.iter().all(|name| running.contains_key(name));
-    if !is_complete || Credentials::of(folder).is_none() {
+    if !is_complete || Credentials::of(directory).is_none() {
         ensure!(
-            !args.secure || running.is_empty() || Credentials::of(folder).is_some(),
+            !args.secure || running.is_empty() || Credentials::of(directory).is_some(),
             "the cluster already runs without --secure; stop it first with: {}",
             advice::command("cluster stop")
         );
@@ -124,11 +124,11 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         );
     }
     servers.retain(|server| !running.contains_key(&server.name));
-    servers.iter().try_for_each(|server| server.must_have_ports(folder))?;
+    servers.iter().try_for_each(|server| server.must_have_ports(directory))?;
     let mut started = Vec::new();
     let launched: Result<()> = async {
         for server in &servers {
-            started.push(server.launch(folder).await?);
+            started.push(server.launch(directory).await?);
         }
         Ok(())
     }
@@ -139,16 +139,16 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         Err(why) => Err(why),
     };
     if let Err(why) = ready {
-        let _lock = folder.lock().await;
+        let _lock = directory.lock().await;
         for process in started.iter().rev() {
-            if let Err(error) = folder.stop(process).await {
+            if let Err(error) = directory.stop(process).await {
                 terminal::print_note(&format!("cannot stop {}: {error:#}", process.label.name));
             }
         }
         return Err(why);
     }
-    let lock = folder.lock().await?;
-    folder.note_ready(frontends)?;
+    let lock = directory.lock().await?;
+    directory.note_ready(frontends)?;
     drop(lock);
     let started = started.iter().map(|process| process.label.name).collect();
     context.printer.print(&report(&cluster, frontends, started).await?);
@@ -157,17 +157,22 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
 
 /// Stops all processes and starts them again, with the options of their last start.
 pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
-    let LocalCluster { context, folder } = cluster;
+    let LocalCluster { context, directory } = cluster;
     let config = context.cluster()?;
-    let lock = folder.lock().await?;
+    let lock = directory.lock().await?;
     cluster.must_have_its_data()?;
     // Check everything before stopping any process, so that a mistake in the configuration leaves the cluster running.
     let args = StartArgs { frontends: None, secure: false };
-    folder.choose_cluster_id()?;
+    directory.choose_cluster_id()?;
     prepare_credentials(cluster, &config, &args)?;
-    let names = processes(&config, folder.frontends());
-    cluster.connected()?.check(&names, &config).await?.iter().try_for_each(|server| server.must_have_ports(folder))?;
-    folder.stop_all().await?;
+    let names = processes(&config, directory.frontends());
+    cluster
+        .connected()?
+        .check(&names, &config)
+        .await?
+        .iter()
+        .try_for_each(|server| server.must_have_ports(directory))?;
+    directory.stop_all().await?;
     drop(lock);
     start(cluster, &args).await
 }
@@ -175,16 +180,16 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
 /// Creates or renews the certificates and the token, if the user gave `--secure` now or at an earlier start. A cluster
 /// stays secure, so that forgetting the flag once does not open it to everybody.
 fn prepare_credentials(cluster: &LocalCluster, config: &ClusterConfig, args: &StartArgs) -> Result<()> {
-    if !args.secure && Credentials::of(&cluster.folder).is_none() {
+    if !args.secure && Credentials::of(&cluster.directory).is_none() {
         return Ok(());
     }
     ensure!(
         config.tls.is_none() && config.auth.is_none(),
         "{} has [tls] or [auth], but a cluster with --secure uses {}; use only one of them",
         cluster.context.config_path().display(),
-        cluster.folder.credentials().display()
+        cluster.directory.credentials().display()
     );
-    secure::prepare(&cluster.folder.credentials(), config)
+    secure::prepare(&cluster.directory.credentials(), config)
 }
 
 /// Prints a note if running processes were started with a configuration or a program that has changed since.
@@ -192,7 +197,7 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     let mut outdated = Vec::new();
     for server in servers {
         let Some(Running { label: then, .. }) = running.get(&server.name) else { continue };
-        let now = server.label(&cluster.folder)?;
+        let now = server.label(&cluster.directory)?;
         if then.config_text != now.config_text || then.program_modified != now.program_modified {
             outdated.push(server.name.to_string());
         }
@@ -207,9 +212,9 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     Ok(())
 }
 
-/// Collects what the user needs to know about a cluster that has just become ready: its leader, URLs and folders.
+/// Collects what the user needs to know about a cluster that has just become ready: its leader, URLs and directories.
 async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> Result<StartReport> {
-    let LocalCluster { context, folder, .. } = cluster;
+    let LocalCluster { context, directory, .. } = cluster;
     let config = context.cluster()?;
     let caller = context.frontend.caller();
     let mut urls = Vec::new();
@@ -221,16 +226,16 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
     // The dashboard has control buttons only if other machines cannot reach the frontend. So add the token for those
     // buttons to the URL only if the frontend listens on loopback.
-    let listeners = folder.running(Name::Frontend(1))?.map(|process| process.label.listeners).unwrap_or_default();
+    let listeners = directory.running(Name::Frontend(1))?.map(|process| process.label.listeners).unwrap_or_default();
     let is_local = listeners.iter().any(|it| it.name == "public" && it.address.ip().is_some_and(|ip| ip.is_loopback()));
-    let token = folder.token().filter(|_| is_local).map(|token| format!("#token={token}")).unwrap_or_default();
+    let token = directory.token().filter(|_| is_local).map(|token| format!("#token={token}")).unwrap_or_default();
     let leader = cluster.leader().await?;
     Ok(StartReport {
         started,
-        credentials: Credentials::of(folder).map(|_| folder.credentials()),
+        credentials: Credentials::of(directory).map(|_| directory.credentials()),
         leader,
         unlisted_stocks: unlisted_stocks(context, &config, leader).await,
-        data: folder.path.clone(),
+        data: directory.path.clone(),
         raft_state: caller.url(&config.replicas[0].admin, "/admin/raft"),
         dashboard: if has_dashboard { Some(format!("{}/ui{token}", urls[0])) } else { None },
         urls,
@@ -240,9 +245,9 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
 /// Finds stocks that are in the stocks file but were never listed in the cluster, and returns commands that would add
 /// them. Errors give an empty list, because this is only a hint: the catalog logs a warning about these stocks too.
 async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: ReplicaId) -> Vec<String> {
-    let folder = context.config_path().parent().map(Path::to_owned).unwrap_or_default();
+    let directory = context.config_path().parent().map(Path::to_owned).unwrap_or_default();
     let file = std::env::var_os("BAZAAR_CATALOG_STOCKS").map(PathBuf::from);
-    let text = std::fs::read_to_string(file.unwrap_or_else(|| folder.join(&config.catalog.stocks)));
+    let text = std::fs::read_to_string(file.unwrap_or_else(|| directory.join(&config.catalog.stocks)));
     let stocks = text.ok().and_then(|text| parse_stocks(&text).ok()).unwrap_or_default();
     let Ok(replica) = config.replica(leader) else { return Vec::new() };
     let Ok(inventory) = Replica::new(replica, context.frontend.caller()).inventory().await else { return Vec::new() };

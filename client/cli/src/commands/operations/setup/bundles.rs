@@ -45,7 +45,7 @@ pub(super) const TOKENS: &str = "tokens.toml";
 const REVISIONS: &str = "revisions";
 pub(super) const STOCKS: &str = "stocks.toml";
 
-/// The folder of files that is to be installed on one host.
+/// The directory of files that is to be installed on one host.
 #[derive(Debug, Serialize)]
 pub(super) struct Bundle {
     pub(super) id: ReplicaId,
@@ -212,7 +212,7 @@ impl Materials {
         Ok(files)
     }
 
-    /// Prepares a copy of the file `name` of the operator's bundle, to be written into the folder `bundle`.
+    /// Prepares a copy of the file `name` of the operator's bundle, to be written into the directory `bundle`.
     fn copy(&self, name: &str, bundle: &Path) -> Result<NewFile> {
         read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(bundle.join(name), text))
     }

@@ -24,7 +24,7 @@ TEXT
 bundles=$(dirname "$0")
 config=$bundles/operator/cluster.toml
 data=/var/lib/bazaar
-# The folder on each host, below the home directory, through which files pass.
+# The directory on each host, below the home directory, through which files pass.
 stage=.bazaar-deploy
 # The settings of the shell could select another cluster than that of these bundles.
 for name in ${!BAZAAR_*}; do unset "$name"; done

@@ -1,6 +1,6 @@
 //! `bazaar setup`: writes all files that a cluster on several machines needs.
 //!
-//! Every host needs the same configuration, but only its own private keys. So the command writes one folder, called a
+//! Every host needs the same configuration, but only its own private keys. So the command writes one directory, called a
 //! *bundle*, for each recipient. For example, `bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3` creates:
 //!
 //! ```text
@@ -239,7 +239,7 @@ impl Report for SetupReport {
         format!(
             "{note}Wrote the bundles. Put your own stocks into {} now, because only the first start reads that file. Then \
              install the hosts, and create the cluster:\n\n  {deploy} install stock-bazaar_*.deb\n  bazaar --config {config} init\n\n\
-             Keep a safe copy of the whole folder. Renewals need {}, and anybody who has it can create valid certificates.",
+             Keep a safe copy of the whole directory. Renewals need {}, and anybody who has it can create valid certificates.",
             self.config.with_file_name(STOCKS).display(),
             self.authority_key.display()
         )

@@ -32,17 +32,17 @@ const TOKEN_FILE: &str = "playground-token";
 const FRONTENDS_FILE: &str = "frontends";
 /// The file in which a replica says that its data is damaged.
 const DAMAGE_NOTE: &str = "DAMAGED";
-/// The folder with the certificates and the token that `--secure` creates.
-const CREDENTIALS_FOLDER: &str = "cluster-credentials";
+/// The directory with the certificates and the token that `--secure` creates.
+const CREDENTIALS_DIRECTORY: &str = "cluster-credentials";
 
 /// The data directory of a local cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Folder {
+pub(crate) struct ClusterDirectory {
     /// The canonical path, so that the same directory always compares equal.
     pub(crate) path: PathBuf,
 }
 
-impl Folder {
+impl ClusterDirectory {
     /// Refers to the data directory at `path`. It need not exist, because processes may still run after their directory
     /// was deleted.
     pub(crate) fn at(path: &Path) -> Self {
@@ -73,15 +73,15 @@ impl Folder {
     /// A directory counts only if it has a file that our servers write. Its name is no proof: after `--data .` in a
     /// checkout, the directory `catalog` has source code.
     pub(crate) fn data_directories(&self) -> Result<Vec<PathBuf>> {
-        let mut folders = Vec::new();
+        let mut directories = Vec::new();
         for (path, _, extension) in named_after_processes(&self.path)? {
             let is_replaced = extension.strip_prefix("replaced-").is_some_and(|number| number.parse::<u32>().is_ok());
             let is_ours = [MARKER, DAMAGE_NOTE].iter().any(|file| path.join(file).is_file());
             if is_ours && (extension.is_empty() || is_replaced) {
-                folders.push(path);
+                directories.push(path);
             }
         }
-        Ok(folders)
+        Ok(directories)
     }
 
     /// Deletes the file `DAMAGED` from each data directory that contains nothing else.
@@ -89,19 +89,19 @@ impl Folder {
     /// If a user deletes the data of a running cluster with `rm -r`, a replica may notice and write that file after
     /// `rm` has passed. The file would then make a new replica look damaged.
     pub(crate) fn remove_stray_notes(&self) -> Result<()> {
-        for folder in self.data_directories()? {
-            if fs::read_dir(&folder).is_ok_and(|entries| entries.count() == 1) {
-                let _ = fs::remove_file(folder.join(DAMAGE_NOTE));
+        for directory in self.data_directories()? {
+            if fs::read_dir(&directory).is_ok_and(|entries| entries.count() == 1) {
+                let _ = fs::remove_file(directory.join(DAMAGE_NOTE));
             }
         }
         Ok(())
     }
 
-    /// Deletes everything that the cluster has stored, and returns the number of deleted files and folders. Other files
+    /// Deletes everything that the cluster has stored, and returns the number of deleted files and directories. Other files
     /// stay, such as a user's backups. The caller must hold the lock, and must have stopped all processes.
     pub(crate) fn clear(&self) -> Result<usize> {
-        let mut folders = self.data_directories()?;
-        for path in &folders {
+        let mut directories = self.data_directories()?;
+        for path in &directories {
             let is_used = File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err());
             ensure!(
                 !is_used,
@@ -109,30 +109,30 @@ impl Folder {
                 path.display()
             );
         }
-        folders.extend(Some(self.credentials()).filter(|folder| folder.is_dir()));
+        directories.extend(Some(self.credentials()).filter(|directory| directory.is_dir()));
         let mut files = Vec::from(
             [CLUSTER_ID_FILE, BOOTSTRAPPED_FILE, FRONTENDS_FILE, TOKEN_FILE, CONFIG_NOTE]
                 .map(|file| self.path.join(file)),
         );
-        for (folder, wanted) in [("log", "log"), ("run", "pid"), ("run", "leader")] {
-            let found = named_after_processes(&self.path.join(folder))?.into_iter();
+        for (directory, wanted) in [("log", "log"), ("run", "pid"), ("run", "leader")] {
+            let found = named_after_processes(&self.path.join(directory))?.into_iter();
             files.extend(found.filter(|(_, _, extension)| extension == wanted).map(|(path, ..)| path));
         }
         files.retain(|file| file.is_file());
         // Delete the data first. If this is interrupted, the remaining files keep `start` from creating a new cluster
         // beside the rest of the old one.
-        for folder in &folders {
-            delete_directory(folder).with_context(|| format!("cannot delete {}", folder.display()))?;
+        for directory in &directories {
+            delete_directory(directory).with_context(|| format!("cannot delete {}", directory.display()))?;
         }
         for file in &files {
             fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))?;
         }
-        Ok(folders.len() + files.len())
+        Ok(directories.len() + files.len())
     }
 
-    /// The folder with the certificates and the token. It exists if the cluster was ever started with `--secure`.
+    /// The directory with the certificates and the token. It exists if the cluster was ever started with `--secure`.
     pub(crate) fn credentials(&self) -> PathBuf {
-        self.path.join(CREDENTIALS_FOLDER)
+        self.path.join(CREDENTIALS_DIRECTORY)
     }
 
     /// Opens the file on which commands take the cluster's lock, and creates it if necessary. This does not lock it.
@@ -364,20 +364,20 @@ fn not_owner(path: &Path, action: &str, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot {action} {}: {error}; run this as the user who started the cluster", path.display())
 }
 
-/// Lists the entries of `folder` that are named after a process, such as `replica-2` or `frontend.log`. Returns the
+/// Lists the entries of `directory` that are named after a process, such as `replica-2` or `frontend.log`. Returns the
 /// path, the process and the file extension of each.
-fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> {
+fn named_after_processes(directory: &Path) -> Result<Vec<(PathBuf, Name, String)>> {
     let mut found = Vec::new();
-    if !folder.is_dir() {
+    if !directory.is_dir() {
         return Ok(found);
     }
-    for entry in fs::read_dir(folder).map_err(|error| not_owner(folder, "read", &error))? {
+    for entry in fs::read_dir(directory).map_err(|error| not_owner(directory, "read", &error))? {
         let file = entry?.file_name().to_string_lossy().into_owned();
         let (stem, extension) = file.split_once('.').unwrap_or((&file, ""));
         // Accept only a process's full name. A number such as `2` also parses as a replica, but is not one of our
         // files.
         if let Some(name) = stem.parse::<Name>().ok().filter(|name| name.to_string() == stem) {
-            found.push((folder.join(&file), name, extension.to_owned()));
+            found.push((directory.join(&file), name, extension.to_owned()));
         }
     }
     Ok(found)
@@ -385,8 +385,8 @@ fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> 
 
 /// Deletes a data directory. If it is a mount point or a symbolic link, it is only emptied, so that new data goes to
 /// the same disk.
-fn delete_directory(folder: &Path) -> io::Result<()> {
-    let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+fn delete_directory(directory: &Path) -> io::Result<()> {
+    let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| entry.file_name() != "lost+found");
     // Delete the marker file last. It identifies the directory as ours, so an interrupted reset can be repeated.
     entries.sort_by_key(|entry| entry.file_name() == MARKER);
@@ -394,6 +394,6 @@ fn delete_directory(folder: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
     // Removing the directory itself fails for a mount point or a symbolic link, which should stay anyway.
-    let _ = fs::remove_dir(folder);
+    let _ = fs::remove_dir(directory);
     Ok(())
 }
