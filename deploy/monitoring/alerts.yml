@@ -47,20 +47,20 @@ groups:
           summary: Replica {{ $labels.instance }} is down
           description: With three replicas, the cluster cannot lose another. Start the replica with its data directory. If the directory is lost, replace the replica.
           runbook_url: docs/guides/operations.md#when-something-breaks
-      - alert: ReplicaDamaged
-        expr: bazaar_order_damaged == 1
+      - alert: ReplicaCorrupt
+        expr: bazaar_order_corrupt == 1
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: Replica {{ $labels.instance }} has damaged data and cannot begin its repair
+          summary: Replica {{ $labels.instance }} has corrupt data and cannot begin its repair
           description: Run `bazaar status` to see whether it still votes, and what it waits for.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaRepaired
-        expr: bazaar_order_damaged_copies > 0
+        expr: bazaar_order_corrupt_copies > 0
         labels: { severity: warn }
         annotations:
-          summary: Replica {{ $labels.instance }} has set damaged files aside
-          description: Check its disk, then delete the directories damaged-N in its data directory.
+          summary: Replica {{ $labels.instance }} has set corrupt files aside
+          description: Check its disk, then delete the directories corrupt-N in its data directory.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaDiverged
         expr: bazaar_order_diverged == 1

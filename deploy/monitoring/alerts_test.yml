@@ -171,19 +171,19 @@ tests:
           - { labels: '{alertname="Restarts"}', value: 1 }
           - { labels: '{alertname="MemoryGrows"}', value: 1 }
 
-  - name: replicas are damaged, repaired, diverged or stalled
+  - name: replicas are corrupt, repaired, diverged or stalled
     interval: 1m
     input_series:
-      - { series: 'bazaar_order_damaged{instance="r1"}', values: '0 1x5' }
-      - { series: 'bazaar_order_damaged{instance="r2"}', values: '0 1 0x4' }
-      - { series: 'bazaar_order_damaged_copies{instance="r2"}', values: '0 0 1x4' }
+      - { series: 'bazaar_order_corrupt{instance="r1"}', values: '0 1x5' }
+      - { series: 'bazaar_order_corrupt{instance="r2"}', values: '0 1 0x4' }
+      - { series: 'bazaar_order_corrupt_copies{instance="r2"}', values: '0 0 1x4' }
       - { series: 'bazaar_order_diverged{instance="r3"}', values: '0 1x5' }
       - { series: 'bazaar_order_problems{instance="r2"}', values: '2x6' }
     promql_expr_test:
       - expr: 'count by (alertname, instance) (ALERTS{alertname=~"Replica.*",alertstate="firing"})'
         eval_time: 5m
         exp_samples:
-          - { labels: '{alertname="ReplicaDamaged",instance="r1"}', value: 1 }
+          - { labels: '{alertname="ReplicaCorrupt",instance="r1"}', value: 1 }
           - { labels: '{alertname="ReplicaRepaired",instance="r2"}', value: 1 }
           - { labels: '{alertname="ReplicaDiverged",instance="r3"}', value: 1 }
           - { labels: '{alertname="ReplicaUnreliable",instance="r2"}', value: 1 }

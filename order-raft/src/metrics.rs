@@ -10,8 +10,8 @@ metric_table! {
         ROLE: gauge_named "bazaar_order_role" ["role"] "1 for the replica's current role, 0 for the others: leader, follower, candidate, learner.";
         READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum that stores its entries, or keeps up with a leader; else 0.";
         NO_SPACE: gauge_named "bazaar_order_no_space" "1 if the replica leads and refuses new writes because disks are full, else 0.";
-        DAMAGED: gauge_named "bazaar_order_damaged" "1 while the replica has damaged data and waits for its repair, else 0.";
-        DAMAGED_COPIES: gauge_named "bazaar_order_damaged_copies" "Directories in the data directory with the files of earlier repairs.";
+        CORRUPT: gauge_named "bazaar_order_corrupt" "1 while the replica has corrupt data and waits for its repair, else 0.";
+        CORRUPT_COPIES: gauge_named "bazaar_order_corrupt_copies" "Directories in the data directory with the files of earlier repairs.";
         DIVERGED: gauge_named "bazaar_order_diverged" "1 if the replica's orders differ from those of another replica, else 0.";
         PROBLEMS: gauge_named "bazaar_order_problems" "Number of problems in the replica's health: stalled disks and followers, unreachable replicas, different orders.";
         TERM: gauge_named "bazaar_order_term" "The current Raft term.";

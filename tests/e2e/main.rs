@@ -1,7 +1,7 @@
 //! End-to-end tests with real processes, disks, networks and tools. `scripts/test --all` runs them.
 //!
 //! Most tests start a cluster of their own with `tests/harness`, and use it as a client or an operator would. The
-//! modules are sorted by topic. For example, `faults` checks the guarantees while processes crash, `disks` damages the
+//! modules are sorted by topic. For example, `faults` checks the guarantees while processes crash, `disks` corrupts the
 //! files of replicas, and `lifecycle` creates and upgrades clusters.
 //!
 //! A test that needs root, a browser or another tool names that as a feature of this crate, and is skipped without it.

@@ -28,8 +28,8 @@ fn all_rules_hold_when_processes_are_cut_off_paused_and_killed() -> Result<()> {
 
 #[test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
-fn all_rules_hold_when_disks_are_damaged_or_replaced() -> Result<()> {
-    simulate("3", "damaged-state,damaged-log,new-machine")
+fn all_rules_hold_when_disks_are_corrupt_or_replaced() -> Result<()> {
+    simulate("3", "corrupt-state,corrupt-log,new-machine")
 }
 
 #[test]

@@ -281,7 +281,7 @@ pub struct JoinReply {
     pub incarnation: u64,
 }
 
-/// The body of `POST /admin/rejoin`, which a replica with damaged data sends to the leader in order to be repaired.
+/// The body of `POST /admin/rejoin`, which a replica with corrupt data sends to the leader in order to be repaired.
 /// Each variant has the id of the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejoinRequest {

@@ -16,7 +16,7 @@ pub enum DecodeError {
     #[error("unsupported record version {found}; a newer program may have written it, so upgrade this one")]
     Version { found: u8 },
     #[error("corrupt record: {0}")]
-    Damaged(#[from] postcard::Error),
+    Corrupt(#[from] postcard::Error),
     #[error("corrupt record: {0} unexpected bytes at its end")]
     Trailing(usize),
 }

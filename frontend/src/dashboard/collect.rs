@@ -294,7 +294,7 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
 fn forget_lost_logs(replicas: &mut [ReplicaState]) {
     let cluster = newest_leader(replicas).and_then(ReplicaState::current).map(|raft| raft.cluster_id.clone());
     for replica in replicas.iter_mut().filter(|replica| !replica.is_current) {
-        let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::is_damaged);
+        let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::is_corrupt);
         replica.raft.take_if(|raft| is_lost || cluster.as_ref().is_some_and(|id| *id != raft.cluster_id));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | situation | source | module | result |
 //! |---|---|---|---|
-//! | One replica's state is damaged. | another replica's state | `replacement.rs` | the same cluster |
+//! | One replica's state is corrupt. | another replica's state | `replacement.rs` | the same cluster |
 //! | Most replicas are lost for good. | the remaining data directories | [`recover`] | a new cluster |
 //! | All data is lost. | a backup file | [`restore`] | a new cluster |
 //!

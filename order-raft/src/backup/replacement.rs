@@ -1,4 +1,4 @@
-//! Fetches the state of another replica, to replace a damaged one.
+//! Fetches the state of another replica, to replace a corrupt one.
 //!
 //! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same cluster
 //! is right, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
@@ -48,13 +48,13 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNKS_WAITING_MAX: usize = 16;
 
-/// A damaged replica's request for the state of another one, with the conditions that this state must meet.
+/// A corrupt replica's request for the state of another one, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateRequest {
     pub(crate) cluster_id: String,
     /// The state must include the entry with this index: the last one that the replica has purged, or 0.
     pub(crate) through: u64,
-    /// The free space on the damaged replica's disk, in bytes. The state must not be larger.
+    /// The free space on the corrupt replica's disk, in bytes. The state must not be larger.
     pub(crate) bytes_max: u64,
 }
 
@@ -144,7 +144,7 @@ pub(crate) async fn discard(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Moves the replacement into place as the replica's state. The damaged state must have been set aside before. Blocks.
+/// Moves the replacement into place as the replica's state. The corrupt state must have been set aside before. Blocks.
 pub(crate) fn install(data: &Path) -> Result<()> {
     let generations = Generations::open(data)?;
     generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_DIRECTORY))?)
@@ -199,11 +199,11 @@ fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
     Ok(File::open(data)?.sync_all()?)
 }
 
-/// Fails if the fetched state `draft` has other orders than this replica's damaged state. The others may have lost
-/// orders, and then the damaged files are the only copy and must stay.
+/// Fails if the fetched state `draft` has other orders than this replica's corrupt state. The others may have lost
+/// orders, and then the corrupt files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
-    // If the damage makes even this replica's totals unreadable, there is nothing to compare with. Accept the draft.
+    // If the corruption makes even this replica's totals unreadable, there is nothing to compare with. Accept the draft.
     let Ok(own) = own() else { return Ok(()) };
     // If the fetched state has fewer orders, it cannot be compared here. It is checked against the log later.
     let theirs = StateDb::open_read_only(&draft.path)?.digest_at(own.orders)?;

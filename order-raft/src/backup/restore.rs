@@ -73,19 +73,19 @@ pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Resu
         manifest.data_format
     );
     let db = StateDb::open_read_only(&unpacked.path)?;
-    let Some(last_applied) = db.position()?.last_applied else { bail!("damaged: it names no log entry") };
+    let Some(last_applied) = db.position()?.last_applied else { bail!("corrupt: it names no log entry") };
     let term = last_applied.leader_id.term;
     let index = last_applied.index;
     ensure!(
         (term, index) == (manifest.term, manifest.index),
-        "damaged: it ends at log index {index}, term {term}, but its manifest says index {}, term {}",
+        "corrupt: it ends at log index {index}, term {term}, but its manifest says index {}, term {}",
         manifest.index,
         manifest.term
     );
     let totals = db.compute_totals()?;
     ensure!(
         totals == db.totals()? && (totals.orders, &totals.digest.to_string()) == (manifest.orders, &manifest.digest),
-        "damaged: it has {} orders with digest {}, but its manifest says {} orders with digest {}",
+        "corrupt: it has {} orders with digest {}, but its manifest says {} orders with digest {}",
         totals.orders,
         totals.digest,
         manifest.orders,

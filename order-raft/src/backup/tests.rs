@@ -235,14 +235,14 @@ fn an_interrupted_restore_must_be_deleted_first() {
 }
 
 #[test]
-fn a_damaged_backup_leaves_nothing_behind() {
+fn a_corrupt_backup_leaves_nothing_behind() {
     let backup = Backup::take();
     let whole = fs::read(backup.file()).unwrap();
     read_archive(&whole[..], &mut NullSink).unwrap();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     for (bytes, word) in
-        [(&whole[..whole.len() - 1], "truncated"), (&flipped, "damaged"), (b"letters", "not a bazaar backup")]
+        [(&whole[..whole.len() - 1], "truncated"), (&flipped, "corrupt"), (b"letters", "not a bazaar backup")]
     {
         fs::write(backup.file(), bytes).unwrap();
         assert!(backup.error().contains(word), "{}", backup.error());

@@ -355,7 +355,7 @@ async fn join(
     joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
 }
 
-/// Handles `POST /admin/rejoin` on the leader. A replica whose log was damaged sends it, in order to become a member
+/// Handles `POST /admin/rejoin` on the leader. A replica whose log was corrupt sends it, in order to become a member
 /// again.
 async fn rejoin(
     State(admin): Shared,

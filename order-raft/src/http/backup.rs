@@ -1,4 +1,4 @@
-//! Sends the state to an operator as a backup, or to a damaged replica, while this one continues to apply entries.
+//! Sends the state to an operator as a backup, or to a corrupt replica, while this one continues to apply entries.
 
 use std::{
     io::{self, Read},
@@ -93,22 +93,22 @@ pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester
     respond(Source::of(&admin)).await
 }
 
-/// The route from which a damaged replica fetches this replica's state. It works without Raft. `source` is `None` if
+/// The route from which a corrupt replica fetches this replica's state. It works without Raft. `source` is `None` if
 /// this replica has no state to offer, and all requests then fail.
 pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
     let route = Router::new().route(STATE_PATH, post(lend)).with_state(source);
     tls.only(|who| matches!(who, Identity::Replica(_)), route)
 }
 
-/// Sends this replica's state to a damaged replica, if the state is intact, new enough and small enough. The damaged
+/// Sends this replica's state to a corrupt replica, if the state is intact, new enough and small enough. The corrupt
 /// replica repeats its request after each refusal, so these cheap checks come before the whole state is read.
 async fn lend(
     State(source): State<Option<Source>>,
     requester: Requester,
     Json(request): Json<StateRequest, REQUEST_BYTES_MAX>,
 ) -> Result<Response, ApiFailure> {
-    let Some(source) = source.filter(|source| source.state.old_damage().is_none()) else {
-        return Err(ApiFailure::new(ErrorKind::Overloaded, "its state is damaged too"));
+    let Some(source) = source.filter(|source| source.state.old_corruption().is_none()) else {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "its state is corrupt too"));
     };
     if request.cluster_id != source.cluster_id {
         return Err(ApiFailure::new(ErrorKind::WrongCluster, format!("it belongs to cluster {}", source.cluster_id)));
@@ -125,7 +125,7 @@ async fn lend(
     let bytes = offload(size).await.map_err(|fault| failed(&fault.into()))?;
     if bytes > request.bytes_max {
         let text = format!(
-            "its state has {} MB; make more room on the disk of the damaged replica",
+            "its state has {} MB; make more room on the disk of the corrupt replica",
             bytes.div_ceil(1_000_000)
         );
         return Err(ApiFailure::new(ErrorKind::Overloaded, text));
@@ -152,11 +152,11 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     let checkpoint = checkpoint.ok_or_else(|| {
         ApiFailure::new(ErrorKind::Overloaded, "another backup of this replica is in progress; try again later")
     })?;
-    // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a damaged file
+    // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a corrupt file
     // would go unnoticed until a restore fails.
-    if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
-        source.state.note_old_damage(damage.clone());
-        return Err(failed(&damage.into()));
+    if let Err(corruption) = StateDb::verify(&checkpoint.dir.path) {
+        source.state.note_old_corruption(corruption.clone());
+        return Err(failed(&corruption.into()));
     }
     let manifest = manifest_of(source, &checkpoint.dir).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");

@@ -40,8 +40,8 @@ fn update_status(admin: &Admin) {
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
     VOTERS.gauge().set(admin.node.voters().len() as f64);
-    DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
-    DAMAGED.gauge().set(f64::from(admin.node.is_damaged()));
+    CORRUPT_COPIES.gauge().set(health.corrupt_copies as f64);
+    CORRUPT.gauge().set(f64::from(admin.node.is_corrupt()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
     OPEN_HOLDS.gauge().set(admin.state.open_holds() as f64);
     ORDERS.gauge().set(health.orders as f64);

@@ -164,10 +164,10 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     read_archive(&backup[..], &mut SnapshotDir { path: unpacked.path().into() }).unwrap();
     assert!(has_all_rows(unpacked.path()));
 
-    let damaged = tempfile::tempdir().unwrap();
+    let corrupt = tempfile::tempdir().unwrap();
     let request = StateRequest { cluster_id: CLUSTER.into(), through: 0, bytes_max: u64::MAX };
-    in_time(replacement::obtain(damaged.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
-    assert!(has_all_rows(&damaged.path().join(REPLACEMENT_DIRECTORY)));
+    in_time(replacement::obtain(corrupt.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
+    assert!(has_all_rows(&corrupt.path().join(REPLACEMENT_DIRECTORY)));
 }
 
 /// Only frontends check the tokens of those who trade.

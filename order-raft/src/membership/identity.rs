@@ -20,7 +20,7 @@ use crate::raft::{
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-// Otherwise a damaged field name would look like a missing field.
+// Otherwise a corrupt field name would look like a missing field.
 /// Which replica of which cluster a data directory belongs to. It is stored in `identity.json`.
 #[serde(deny_unknown_fields)]
 pub struct Identity {
@@ -53,38 +53,38 @@ impl Identity {
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
-                    .map_err(|error| Fault::damaged(format!("{} is damaged: {error}", file.display())))?;
+                    .map_err(|error| Fault::corrupt(format!("{} is corrupt: {error}", file.display())))?;
                 if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
                     // Either the operator named the wrong directory, or a flipped bit makes the file name another
-                    // replica or cluster. The log has a second copy, which tells them apart. Only damage may start a
+                    // replica or cluster. The log has a second copy, which tells them apart. Only corruption may start a
                     // repair: a mistyped option must not set aside the files of a healthy replica.
                     let is_confirmed = LogStore::owner_in(&data.join(LOG_DIRECTORY)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
                     });
                     ensure!(
                         is_confirmed,
-                        Fault::damaged(format!("{} does not name the owner of the Raft log", file.display()))
+                        Fault::corrupt(format!("{} does not name the owner of the Raft log", file.display()))
                     );
                     return Err(mismatch);
                 }
-                // The log is created only after the cluster is recorded, so a log without a cluster id means damage,
+                // The log is created only after the cluster is recorded, so a log without a cluster id means corruption,
                 // not a crash. If the replica waited to join like a new one, it could carry its log into another
                 // cluster.
                 if found.cluster_id.is_none() && data.join(LOG_DIRECTORY).exists() {
-                    bail!(Fault::damaged(format!(
+                    bail!(Fault::corrupt(format!(
                         "{} names no cluster, but the replica has a Raft log",
                         file.display()
                     )));
                 }
                 let starts = found.starts.checked_add(1);
                 let starts = starts
-                    .ok_or_else(|| Fault::damaged(format!("{} is damaged: implausible start count", file.display())))?;
+                    .ok_or_else(|| Fault::corrupt(format!("{} is corrupt: implausible start count", file.display())))?;
                 Self { starts, ..found }
             }
             // The directory has a log, a sync mark or a state, which are all created after the identity file. So that
-            // file was lost. Report damage, because a new identity would not fit the log.
+            // file was lost. Report corruption, because a new identity would not fit the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
-                bail!(Fault::damaged(format!("{} is missing, but the replica has other files", file.display())))
+                bail!(Fault::corrupt(format!("{} is missing, but the replica has other files", file.display())))
             }
             // A first start looks the same as a replaced disk. Only `--bootstrap` promises that this replica has never
             // voted; without it, the replica takes an id that no cluster knows (ADR 0008).
@@ -119,7 +119,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Durably creates a new identity for a replica whose damaged log was set aside. It has a new incarnation, so the
+    /// Durably creates a new identity for a replica whose corrupt log was set aside. It has a new incarnation, so the
     /// cluster must add it as a new member.
     pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
         let cluster_id = Some(cluster_id);
@@ -261,7 +261,7 @@ mod tests {
         let mut last = Identity::establish(directory.path(), 2, Some("c")).unwrap();
         last.change(directory.path(), |identity| identity.starts = u64::MAX).unwrap();
         let refused = Identity::establish(directory.path(), 2, None).unwrap_err().to_string();
-        assert!(refused.contains("identity.json is damaged"), "{refused}");
+        assert!(refused.contains("identity.json is corrupt"), "{refused}");
     }
 
     #[test]

@@ -273,7 +273,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 
     /// Verifies a snapshot, sends it to a follower that needs purged entries, and waits until the follower has
-    /// installed it. Raft aborts the transfer by completing `cancel`. If the snapshot is damaged or rejected, the error
+    /// installed it. Raft aborts the transfer by completing `cancel`. If the snapshot is corrupt or rejected, the error
     /// is returned only after a pause, which delays Raft's next attempt.
     async fn full_snapshot(
         &mut self,
@@ -299,9 +299,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
         let sent = match checked {
-            // The check found the snapshot damaged, so it is not sent. When Raft tries again, there is a new
+            // The check found the snapshot corrupt, so it is not sent. When Raft tries again, there is a new
             // checkpoint, or this replica has handed over its leadership.
-            Ok(Err(damage)) => Err(PeerError::Failed(damage.to_string())),
+            Ok(Err(corruption)) => Err(PeerError::Failed(corruption.to_string())),
             _ => tokio::select! {
                 biased;
                 closed = &mut cancel => return Err(closed.into()),

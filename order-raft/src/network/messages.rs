@@ -109,7 +109,7 @@ pub struct PeerStatus {
     pub program_version: ClusterVersion,
     pub summary: Summary,
     /// Whether the sender cannot read some of its old data, and so should not lead.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
     pub room: Room,
     /// The round trip from the sender to a quorum; `None` if the sender reaches no quorum.
     pub quorum_round_trip: Option<Duration>,

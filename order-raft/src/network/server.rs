@@ -205,7 +205,7 @@ impl<P: RaftPeer> Server<P> {
             time: Timestamp::of(SystemTime::now()),
             program_version: version::NEWEST,
             summary: self.condition.state.summary(),
-            is_damaged: self.condition.damage().is_some(),
+            is_corrupt: self.condition.corruption().is_some(),
             room: *self.condition.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             sync_time: *self.peers.sync_time.lock(),
@@ -293,7 +293,7 @@ impl<P: RaftPeer> Server<P> {
     /// may have counted that acknowledgement for a commit. If this replica kept its vote, it could elect a leader that
     /// lacks the entry too, which breaks Leader Completeness (Raft paper, section 5.4.3).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
-        (self.on_forgotten)(Fault::damaged(format!(
+        (self.on_forgotten)(Fault::corrupt(format!(
             "its log lacks entry {}, which it has acknowledged to replica {}: the data directory is an old copy, or the \
              disk has lost writes",
             entry.index, leader.replica

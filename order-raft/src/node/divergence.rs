@@ -61,7 +61,7 @@ async fn compare_with_voters(node: &Node) {
             &summary.position.membership,
             &node.peers.ports,
         ) {
-            node.log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
+            node.log.fail(Fault::corrupt("its data directory is an old copy, from before it was replaced"));
         }
         // An error can be ignored here, because the store records its own failed reads.
         let _ = compare(node, id, summary).await;

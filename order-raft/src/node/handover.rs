@@ -74,7 +74,7 @@ impl Node {
             return Ok(());
         }
         // Choose among the voters that have answered recently, because in an idle cluster even a dead follower has the
-        // whole log. Prefer one that is fit to lead, because a damaged one would hand the leadership straight back.
+        // whole log. Prefer one that is fit to lead, because a corrupt one would hand the leadership straight back.
         // Then prefer the smallest lag, and then the highest id.
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let ranked: BTreeSet<_> = followers
@@ -103,7 +103,7 @@ impl Node {
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         self.why_not_working(report, id).is_none()
             && self.too_slow_sync(id).is_none()
-            && !self.peers.get(id).status().is_some_and(|status| status.is_damaged)
+            && !self.peers.get(id).status().is_some_and(|status| status.is_corrupt)
     }
 
     /// The time that a follower needs for a sync, if that is far longer than the quorum needs. Trades do not wait for such

@@ -57,7 +57,7 @@ impl Node {
             sync_ms: self.log.sync_time().as_millis() as u64,
             isolated: isolation::is_isolated(),
             round_trips_ms: self.round_trips_ms(),
-            damaged_copies: data_dir::copies(&self.data),
+            corrupt_copies: data_dir::copies(&self.data),
         }
     }
 
@@ -116,8 +116,8 @@ impl Node {
     }
 
     /// Whether this replica cannot read some of its old data.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.condition.damage().is_some()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.condition.corruption().is_some()
     }
 
     /// Lists the faults that this replica sees in itself and in the other voters, such as a full disk or a broken link.
@@ -130,9 +130,9 @@ impl Node {
         if isolation::is_isolated() {
             add(own, format!("replica {own} is isolated from the other replicas"));
         }
-        if self.is_damaged() {
+        if self.is_corrupt() {
             let obstacle = self.condition.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
-            add(own, format!("replica {own} has damaged data, and votes until it is repaired{obstacle}"));
+            add(own, format!("replica {own} has corrupt data, and votes until it is repaired{obstacle}"));
         }
         if self.condition.is_full() {
             add(own, format!("the disk of replica {own} is full"));

@@ -99,16 +99,16 @@ async fn run_ticks(node: &Node) -> ! {
     unreachable!("2^64 ticks take longer than any process runs")
 }
 
-/// If this leader has damaged data or a full disk, hands over to a healthy voter. A damaged leader cannot answer some
+/// If this leader has corrupt data or a full disk, hands over to a healthy voter. A corrupt leader cannot answer some
 /// reads or send a snapshot, and a full one would soon stop all writes.
 async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
-    if !node.is_damaged() && !node.condition.is_full() {
+    if !node.is_corrupt() && !node.condition.is_full() {
         return;
     }
     let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
     if let Some(to) = others.filter(|id| can_lead(node, report, *id)).max() {
         // A failure is recorded as an event, and a later tick tries again.
-        let _ = node.hand_over_to(to, if node.is_damaged() { "it has damaged data" } else { "its disk is full" }).await;
+        let _ = node.hand_over_to(to, if node.is_corrupt() { "it has corrupt data" } else { "its disk is full" }).await;
     }
 }
 

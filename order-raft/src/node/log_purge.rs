@@ -35,7 +35,7 @@ impl Node {
             let report = self.raft_metrics();
             let obstacle = if covers(report.purged) {
                 return Ok(through);
-            } else if self.state.old_damage().is_some() {
+            } else if self.state.old_corruption().is_some() {
                 return failed(ErrorKind::Internal, "the state is corrupt, and its repair needs the log");
             } else if !covers(report.snapshot) {
                 // Raft ignores this while it builds a snapshot, which may be an older one.
@@ -62,9 +62,9 @@ impl Node {
 /// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
 /// size of the log still applies.
 pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
-    // Keep the log while the state is damaged. A damaged snapshot cannot stand in for purged entries, and the repair
+    // Keep the log while the state is corrupt. A corrupt snapshot cannot stand in for purged entries, and the repair
     // fetches a state from another replica, which this log must be able to continue.
-    if node.state.old_damage().is_some() {
+    if node.state.old_corruption().is_some() {
         return;
     }
     // `through` is the last index to purge. There is nothing to do unless it is beyond what is purged already.

@@ -147,14 +147,14 @@ impl Node {
         if commits { None } else { Some(format!("no quorum stores new trades: {}", reasons.join(", "))) }
     }
 
-    /// Handles the request of a damaged voter that wants to rejoin with empty files (see `startup/repair.rs`). The
+    /// Handles the request of a corrupt voter that wants to rejoin with empty files (see `startup/repair.rs`). The
     /// leader first only confirms that it could take the replica back. Once the new incarnation runs, the leader gives
     /// it the vote of the old one.
     ///
     /// # Errors
     /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
     pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
-        // The sender gives up its files after this reply. So confirm the leadership with a quorum, to which a damaged
+        // The sender gives up its files after this reply. So confirm the leadership with a quorum, to which a corrupt
         // replica cannot contribute. Such a leader has every committed entry (Raft paper, section 5.4.3).
         self.read_index().await?;
         let id = request.replica();

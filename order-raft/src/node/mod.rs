@@ -26,7 +26,7 @@
 //! | `indexer.rs` | Indexes new orders for searches. |
 //! | `capacity.rs` | Watches the disk space. |
 //! | `divergence.rs` | Compares this replica's orders with those of the other voters. |
-//! | `scrub.rs`, `repair.rs` | Find damaged files, and choose a safe moment to repair them. |
+//! | `scrub.rs`, `repair.rs` | Find corrupt files, and choose a safe moment to repair them. |
 //!
 //! # Invariants
 //!

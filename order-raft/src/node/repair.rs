@@ -1,4 +1,4 @@
-//! Decides when a replica with damage in old data restarts into its repair (`startup/repair.rs`).
+//! Decides when a replica with corruption in old data restarts into its repair (`startup/repair.rs`).
 //!
 //! Such a replica still votes and applies entries, so a repair is never urgent. It begins only when it can finish, and
 //! when the other replicas keep trading without this one.
@@ -28,21 +28,21 @@ use crate::{
 
 const ROUND_EVERY: Duration = Duration::from_millis(500);
 
-/// Watches for damage until `shutdown`, and stops the replica for its repair as soon as that is safe.
+/// Watches for corruption until `shutdown`, and stops the replica for its repair as soon as that is safe.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
-    shutdown.run_until_cancelled(watch_damage(&node)).await;
+    shutdown.run_until_cancelled(watch_corruption(&node)).await;
 }
 
-/// Checks about twice a second whether this replica has damaged data. If it has, and the others can do without it, the
-/// replica gives up any leadership and reports the damage as a fault, which restarts it into its repair.
-async fn watch_damage(node: &Node) -> ! {
+/// Checks about twice a second whether this replica has corrupt data. If it has, and the others can do without it, the
+/// replica gives up any leadership and reports the corruption as a fault, which restarts it into its repair.
+async fn watch_corruption(node: &Node) -> ! {
     loop {
         let applied = node.state.applied_index();
-        // The pause depends on the replica's number. So if two damaged replicas have asked to leave at the same moment
+        // The pause depends on the replica's number. So if two corrupt replicas have asked to leave at the same moment
         // and blocked each other, their next attempts come at different times.
         sleep(ROUND_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
-        let Some((part, damage)) = node.condition.damage() else {
-            // There is no damage, or a snapshot from the leader has ended it. Delete any state that was fetched for a
+        let Some((part, corruption)) = node.condition.corruption() else {
+            // There is no corruption, or a snapshot from the leader has ended it. Delete any state that was fetched for a
             // repair. If the deletion fails, a later round repeats it.
             let _ = replacement::discard(&node.data).await;
             continue;
@@ -54,8 +54,8 @@ async fn watch_damage(node: &Node) -> ! {
                 let _ = node.hand_over("it restarts for a repair").await;
                 // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
                 match part {
-                    Part::Log => node.log.fail(damage),
-                    Part::State => node.state.fail(damage),
+                    Part::Log => node.log.fail(corruption),
+                    Part::State => node.state.fail(corruption),
                 }
                 std::future::pending::<()>().await;
             }
@@ -63,7 +63,7 @@ async fn watch_damage(node: &Node) -> ! {
                 node.condition.is_leaving.store(false, Ordering::SeqCst);
                 let is_new = node.condition.repair_obstacle.note((), &format!("{obstacle:#}"));
                 if is_new {
-                    tracing::error!("{damage}; the replica keeps its vote, and {obstacle:#}");
+                    tracing::error!("{corruption}; the replica keeps its vote, and {obstacle:#}");
                 }
                 // Pause for as long as the attempt took, because a long attempt has put load on other replicas.
                 sleep(started.elapsed()).await;
@@ -87,7 +87,7 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
         // The log may have been purged during a long transfer, and then may not continue the fetched state.
         ensure!(index_of(node.log.bounds().purged) == request.through, "the repair needs a newer state");
         // If this leader cannot commit anyway, leave at once: a restart interrupts no trades. The cause may even be a
-        // follower that waits for a snapshot, which the damaged state cannot supply.
+        // follower that waits for a snapshot, which the corrupt state cannot supply.
         if node.is_stalled(node.status().role) {
             return Ok(());
         }
@@ -124,7 +124,7 @@ mod tests {
     use crate::node::tests::{Cluster, in_time};
 
     #[tokio::test]
-    async fn a_damaged_replica_counts_on_no_voter_that_lags_or_leaves_too() {
+    async fn a_corrupt_replica_counts_on_no_voter_that_lags_or_leaves_too() {
         let cluster = Cluster::start(2).await;
         // The fake followers have applied nothing.
         let leave = async |applied| prepare(&cluster.node, Part::Log, applied).await.map_err(|error| error.to_string());

@@ -1,7 +1,7 @@
 //! Reads the whole log and state from time to time, because RocksDB verifies a checksum only when it reads the data.
 //!
-//! A follower hardly ever reads old data. Without a *scrub*, it would find damage only when it becomes the leader, and
-//! by then there may be no quorum left to repair it. A scrub only records the damage; [`super::repair`] acts on it.
+//! A follower hardly ever reads old data. Without a *scrub*, it would find corruption only when it becomes the leader, and
+//! by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::Node;
 use crate::{raft::fault::Fault, state_machine::families::FAMILIES};
 
-/// The pause between two scrubs. The first scrub begins when the replica starts, because files are often damaged during
+/// The pause between two scrubs. The first scrub begins when the replica starts, because files are often corrupt during
 /// an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
@@ -25,17 +25,17 @@ pub(super) async fn repeat(node: &Node) {
     }
 }
 
-/// Reads the whole log and the whole state once, so that their checksums are verified. Damage is recorded for a later
+/// Reads the whole log and the whole state once, so that their checksums are verified. Corruption is recorded for a later
 /// repair, and the result is logged.
 async fn scrub(node: &Node) {
-    // Damage in the log is only recorded, and the replica keeps running, because Raft does not need these old entries
+    // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old entries
     // now. `repair.rs` decides when the replica can leave for a repair.
     let log = scrub_log(node).await.inspect_err(|fault| {
         if fault.is_untrusted() {
-            node.condition.old_log_damage.get_or_init(|| fault.clone());
+            node.condition.old_log_corruption.get_or_init(|| fault.clone());
         }
     });
-    // The state store records any damage that it finds by itself.
+    // The state store records any corruption that it finds by itself.
     let state = scrub_state(node).await;
     match log.and(state) {
         Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
@@ -81,31 +81,37 @@ mod tests {
     use crate::{
         node::tests::{Cluster, buy, in_time},
         raft::fault::FaultKind,
-        state_machine::tests::add_rows_with_late_damage,
+        state_machine::tests::add_rows_with_late_corruption,
     };
 
     #[tokio::test]
-    async fn a_scrub_finds_damage_in_the_log_beyond_its_first_portion() {
+    async fn a_scrub_finds_corruption_in_the_log_beyond_its_first_portion() {
         let cluster = Cluster::start(0).await;
         let node = &cluster.node;
         let write = async || cluster.write(vec![buy("k".repeat(200)); 500]).await.log_index;
         while Some(write().await) < node.log.scrub(0).unwrap() {}
-        // The first portion has looked at the entry that did not fit, so damage the next one.
+        // The first portion has looked at the entry that did not fit, so corruption the next one.
         let last = write().await;
         assert_eq!(in_time(scrub_log(node)).await, Ok(()));
 
-        node.log.damage(last);
+        node.log.corrupt(last);
         in_time(scrub(node)).await;
-        let damage = node.condition.old_log_damage.get().expect("the damage is recorded");
-        assert!(damage.kind == FaultKind::Damaged && damage.message.contains(&format!("entry {last}")), "{damage}");
+        let corruption = node.condition.old_log_corruption.get().expect("the corruption is recorded");
+        assert!(
+            corruption.kind == FaultKind::Corrupt && corruption.message.contains(&format!("entry {last}")),
+            "{corruption}"
+        );
     }
 
     #[tokio::test]
-    async fn a_scrub_finds_damage_at_the_end_of_the_last_family_of_the_state() {
+    async fn a_scrub_finds_corruption_at_the_end_of_the_last_family_of_the_state() {
         let cluster = Cluster::start(0).await;
-        add_rows_with_late_damage(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
+        add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
         in_time(scrub(&cluster.node)).await;
-        let damage = cluster.state.old_damage().expect("the damage is recorded");
-        assert!(damage.kind == FaultKind::Damaged && damage.message.contains("checksum mismatch"), "{damage}");
+        let corruption = cluster.state.old_corruption().expect("the corruption is recorded");
+        assert!(
+            corruption.kind == FaultKind::Corrupt && corruption.message.contains("checksum mismatch"),
+            "{corruption}"
+        );
     }
 }

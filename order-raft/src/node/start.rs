@@ -198,7 +198,7 @@ async fn run_upkeep(node: Arc<Node>, shutdown: CancellationToken) {
     tokio::join!(shutdown.run_until_cancelled(timed), indexer::extend_index(&node, &shutdown));
 }
 
-/// Runs the jobs that look for wrong or damaged data, until `shutdown`.
+/// Runs the jobs that look for wrong or corrupt data, until `shutdown`.
 async fn check_data(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(async { tokio::join!(divergence::watch(&node), scrub::repeat(&node)) }).await;
 }

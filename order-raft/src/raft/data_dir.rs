@@ -8,8 +8,8 @@
 //! | `state/`, `snapshots/` | the applied state, and checkpoints of it |
 //! | `incoming/`, `lent/` | snapshots that are being received, and the checkpoint of a backup in progress |
 //! | `events.jsonl` | the newest events |
-//! | `DAMAGED`, `DAMAGED_STATE`, `DIVERGED` | why the log, the state, or both must not be used |
-//! | `replacement/`, `damaged-N/` | the state of another replica for a repair, and the files that repairs have set aside |
+//! | `CORRUPT`, `CORRUPT_STATE`, `DIVERGED` | why the log, the state, or both must not be used |
+//! | `replacement/`, `corrupt-N/` | the state of another replica for a repair, and the files that repairs have set aside |
 
 use std::{
     fs, io,
@@ -33,20 +33,20 @@ pub const DATA_FORMAT: u32 = 10;
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
-/// The directory with a state that is ready to replace a damaged one. It gets this name only when it is complete, verified
+/// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete, verified
 /// and durable.
 pub(crate) const REPLACEMENT_DIRECTORY: &str = "replacement";
-/// The file that marks the log as damaged, and says why. While it exists, the replica does not use its log. Each directory
-/// `damaged-N` has such a file too, with the reason for that repair.
-pub(crate) const REASON_FILE: &str = "DAMAGED";
+/// The file that marks the log as corrupt, and says why. While it exists, the replica does not use its log. Each directory
+/// `corrupt-N` has such a file too, with the reason for that repair.
+pub(crate) const REASON_FILE: &str = "CORRUPT";
 /// The file that marks a replica whose orders differ from those of the others. While it exists, the replica uses
 /// neither its log nor its state.
 const DIVERGED_FILE: &str = "DIVERGED";
-/// A replica with this many directories `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
+/// A replica with this many directories `corrupt-N` waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
 const REPAIRS_MAX: usize = 3;
 
-/// The halves of a data directory. A repair replaces the damaged one and keeps the other (ADR 0014).
+/// The halves of a data directory. A repair replaces the corrupt one and keeps the other (ADR 0014).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     /// The replica's log entries and its vote, and the identity under which it stored them.
@@ -66,16 +66,16 @@ impl Part {
         }
     }
 
-    /// The name of the file that marks this part as damaged, and says why.
+    /// The name of the file that marks this part as corrupt, and says why.
     pub(crate) fn reason_file(self) -> &'static str {
         match self {
             Self::Log => REASON_FILE,
-            Self::State => "DAMAGED_STATE",
+            Self::State => "CORRUPT_STATE",
         }
     }
 }
 
-/// Whether the directory has the files of a replica, but its marker file `BAZAAR` is missing or damaged.
+/// Whether the directory has the files of a replica, but its marker file `BAZAAR` is missing or corrupt.
 pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
@@ -89,7 +89,7 @@ pub(crate) fn record_fault(data: &Path, part: Part, fault: &Fault) -> io::Result
 
 /// Returns the fault that [`record_fault`] has stored for `part`, if there is one.
 pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
-    for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (part.reason_file(), FaultKind::Damaged)] {
+    for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (part.reason_file(), FaultKind::Corrupt)] {
         let file = data.join(name);
         match fs::read(&file) {
             Ok(message) => return Ok(Some(Fault::new(kind, String::from_utf8_lossy(&message)))),
@@ -100,31 +100,31 @@ pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     Ok(None)
 }
 
-/// The paths of all directories `damaged-N` into which repairs may move damaged files, whether they exist or not.
+/// The paths of all directories `corrupt-N` into which repairs may move corrupt files, whether they exist or not.
 pub(crate) fn copy_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
-    (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
+    (1..=REPAIRS_MAX).map(move |number| data.join(format!("corrupt-{number}")))
 }
 
-/// The directory `damaged-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
+/// The directory `corrupt-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
 /// Fails if all are taken.
 pub(crate) fn free_copy_directory(data: &Path) -> Result<PathBuf> {
     copy_directories(data).find(|directory| !is_complete(directory)).with_context(|| {
         format!(
-            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the directories damaged-* from {} to \
+            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the directories corrupt-* from {} to \
              allow another repair",
             data.display()
         )
     })
 }
 
-/// Whether a repair has finished filling the directory `copy`, one of the directories `damaged-N`. The last step of a repair
+/// Whether a repair has finished filling the directory `copy`, one of the directories `corrupt-N`. The last step of a repair
 /// moves `REASON_FILE` into that directory.
 fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }
 
-/// Counts the finished repairs in the data directory `data`. Each repair leaves a directory `damaged-N` with a copy of the
-/// damaged files, until an operator removes it.
+/// Counts the finished repairs in the data directory `data`. Each repair leaves a directory `corrupt-N` with a copy of the
+/// corrupt files, until an operator removes it.
 pub(crate) fn copies(data: &Path) -> usize {
     copy_directories(data).filter(|directory| is_complete(directory)).count()
 }

@@ -12,8 +12,8 @@ use rocksdb::ErrorKind;
 /// The kind of a storage error. It decides whether the replica repairs itself, waits for an operator, or exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Files are damaged, missing or an old copy. The replica needs a new copy of the data.
-    Damaged,
+    /// Files are corrupt, missing or an old copy. The replica needs a new copy of the data.
+    Corrupt,
     /// The files are intact, but contradict those of the majority. An operator must decide.
     Diverged,
     /// A newer program has written the data.
@@ -37,9 +37,9 @@ impl Fault {
         Self { kind, message: message.to_string() }
     }
 
-    /// A fault for files that are damaged or missing.
-    pub fn damaged(message: impl fmt::Display) -> Self {
-        Self::new(FaultKind::Damaged, message)
+    /// A fault for files that are corrupt or missing.
+    pub fn corrupt(message: impl fmt::Display) -> Self {
+        Self::new(FaultKind::Corrupt, message)
     }
 
     /// Adds context to the message, which becomes "`action`: old message". The kind stays the same.
@@ -66,7 +66,7 @@ impl Fault {
     /// Whether this fault shows that the data is wrong, so that the replica must not use it again. A full disk, for
     /// example, leaves the data intact.
     pub fn is_untrusted(&self) -> bool {
-        matches!(self.kind, FaultKind::Damaged | FaultKind::Diverged)
+        matches!(self.kind, FaultKind::Corrupt | FaultKind::Diverged)
     }
 
     /// Whether this is only the echo of an earlier error. After a write fails, RocksDB refuses later calls with a
@@ -83,14 +83,14 @@ impl fmt::Display for Fault {
         match self.kind {
             FaultKind::NoSpace => f.write_str("; make room on the disk and start the replica again"),
             FaultKind::Io => f.write_str("; check the disk and start the replica again"),
-            FaultKind::Damaged | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
+            FaultKind::Corrupt | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
         }
     }
 }
 
 impl StoreError for Fault {
-    fn damaged(message: String) -> Self {
-        Self::damaged(message)
+    fn corrupt(message: String) -> Self {
+        Self::corrupt(message)
     }
 }
 
@@ -115,10 +115,10 @@ impl From<io::Error> for Fault {
 }
 
 impl From<&DecodeError> for Fault {
-    /// A record of a version that this program does not know is incompatible. Any other undecodable record is damaged.
+    /// A record of a version that this program does not know is incompatible. Any other undecodable record is corrupt.
     fn from(error: &DecodeError) -> Self {
         let is_newer = matches!(error, DecodeError::Version { .. });
-        Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Damaged }, error)
+        Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Corrupt }, error)
     }
 }
 
@@ -139,9 +139,9 @@ impl From<&rocksdb::Error> for Fault {
         let kind = match error.kind() {
             _ if is_full => FaultKind::NoSpace,
             ErrorKind::Corruption | ErrorKind::NotFound | ErrorKind::NotSupported | ErrorKind::InvalidArgument => {
-                FaultKind::Damaged
+                FaultKind::Corrupt
             }
-            ErrorKind::IOError if text.starts_with("IO error: No such file or directory:") => FaultKind::Damaged,
+            ErrorKind::IOError if text.starts_with("IO error: No such file or directory:") => FaultKind::Corrupt,
             _ => FaultKind::Io,
         };
         Self::new(kind, error)
@@ -156,18 +156,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damaged_and_missing_files_are_damage() {
+    fn corrupt_and_missing_files_are_corruption() {
         let directory = tempfile::tempdir().unwrap();
         drop(DB::open_default(directory.path()).unwrap());
         for current in ["nonsense", "MANIFEST-000099\n"] {
             std::fs::write(directory.path().join("CURRENT"), current).unwrap();
             let fault = Fault::from(&DB::open_default(directory.path()).unwrap_err());
-            assert_eq!(fault.kind, FaultKind::Damaged, "{fault}");
+            assert_eq!(fault.kind, FaultKind::Corrupt, "{fault}");
         }
     }
 
     #[test]
-    fn the_name_of_a_directory_does_not_turn_an_error_into_damage() {
+    fn the_name_of_a_directory_does_not_turn_an_error_into_corruption() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("No such file or directory: Corruption: file is too short");
         std::fs::write(&file, "").unwrap();
@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn a_fault_keeps_its_kind_inside_other_errors_and_a_text_has_none() {
-        let wrapped = Err::<(), _>(io::Error::from(Fault::damaged("a bit"))).context("cannot read").unwrap_err();
-        assert_eq!(Fault::within(&wrapped), Some(Fault::damaged("cannot read: a bit")));
+        let wrapped = Err::<(), _>(io::Error::from(Fault::corrupt("a bit"))).context("cannot read").unwrap_err();
+        assert_eq!(Fault::within(&wrapped), Some(Fault::corrupt("cannot read: a bit")));
         assert_eq!(Fault::within(&anyhow::anyhow!("{wrapped:#}")), None);
     }
 }

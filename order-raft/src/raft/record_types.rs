@@ -1,4 +1,4 @@
-//! Detects a kind of file damage that would make RocksDB hang when it opens a database.
+//! Detects a kind of file corruption that would make RocksDB hang when it opens a database.
 //!
 //! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled log,
 //! RocksDB 11.8 reads its header again and again, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
@@ -20,14 +20,14 @@ const BLOCK_BYTES: u64 = 32 * 1024;
 const HEADER_BYTES: usize = 7;
 
 /// Fails if a file of the database in `directory` has a record that would make RocksDB hang. Call this before opening the
-/// database. All other damage, and unreadable files, are left for RocksDB to report. Blocks.
+/// database. All other corruption, and unreadable files, are left for RocksDB to report. Blocks.
 pub(crate) fn check(directory: &Path) -> Result<(), Fault> {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
         if has_records && File::open(entry.path()).is_ok_and(has_recycled_type) {
-            return Err(Fault::damaged(format_args!("{} has a record of an invalid type", entry.path().display())));
+            return Err(Fault::corrupt(format_args!("{} has a record of an invalid type", entry.path().display())));
         }
     }
     Ok(())
@@ -68,7 +68,7 @@ mod tests {
     use crate::{raft::fault::FaultKind, state_machine::store::StateDb};
 
     #[test]
-    fn a_manifest_whose_second_record_looks_recycled_is_damaged() {
+    fn a_manifest_whose_second_record_looks_recycled_is_corrupt() {
         let directory = tempfile::tempdir().unwrap();
         drop(StateDb::open(directory.path(), tokio::sync::watch::Sender::new(None)).unwrap());
         check(directory.path()).unwrap();
@@ -76,13 +76,13 @@ mod tests {
         let mut bytes = fs::read(&manifest).unwrap();
         let second = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
         bytes[second + HEADER_BYTES - 1] ^= 4;
-        // RocksDB does not get that far if the first record is damaged too.
+        // RocksDB does not get that far if the first record is corrupt too.
         fs::write(&manifest, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
         check(directory.path()).unwrap();
         fs::write(manifest, bytes).unwrap();
         // Without the check, this does not return.
         let Fault { kind, message } = StateDb::verify(directory.path()).unwrap_err();
-        assert!(kind == FaultKind::Damaged && message.ends_with("has a record of an invalid type"), "{message}");
+        assert!(kind == FaultKind::Corrupt && message.ends_with("has a record of an invalid type"), "{message}");
     }
 
     #[test]
@@ -92,7 +92,7 @@ mod tests {
         let mut bytes = vec![0; 2 * BLOCK_BYTES as usize + HEADER_BYTES];
         *bytes.last_mut().unwrap() = 5;
         fs::write(&file, bytes).unwrap();
-        let expected = Fault::damaged(format!("{} has a record of an invalid type", file.display()));
+        let expected = Fault::corrupt(format!("{} has a record of an invalid type", file.display()));
         assert_eq!(check(directory.path()), Err(expected));
     }
 }

@@ -1,4 +1,4 @@
-//! Takes a replica from its data directory, which may be new or damaged, to a running node.
+//! Takes a replica from its data directory, which may be new or corrupt, to a running node.
 //!
 //! A replica must not take part in Raft until it knows that its files are its own and complete. The data directory has
 //! two parts, which are checked and repaired separately. The *log* holds the replica's votes and entries, which no
@@ -8,24 +8,24 @@
 //!
 //! 1. It locks the data directory, and reads the identity. With a new directory, the replica waits in [`joining`] until
 //!    it becomes a member of a cluster.
-//! 2. It opens the log. If that is damaged, `repair.rs` waits until a leader confirms that a quorum works without this
+//! 2. It opens the log. If that is corrupt, `repair.rs` waits until a leader confirms that a quorum works without this
 //!    replica. Then it sets the log aside, and the replica rejoins under a new Raft id.
-//! 3. It opens the state. If that is damaged, `repair.rs` fetches the state of another replica.
+//! 3. It opens the state. If that is corrupt, `repair.rs` fetches the state of another replica.
 //! 4. It makes the log continue where the state ends, starts Raft, and serves requests.
 //!
 //! While the replica waits in one of the first three steps, its listeners answer and say what it is waiting for.
 //!
 //! # Example
 //!
-//! A running follower finds a wrong checksum in its log. It writes the reason into the file `DAMAGED`, saves its state,
+//! A running follower finds a wrong checksum in its log. It writes the reason into the file `CORRUPT`, saves its state,
 //! and restarts the program. The new start finds that file in step 2. Once the leader has confirmed its quorum, the log
-//! moves to the directory `damaged-1`. The replica keeps its state, and asks the leader to add its new Raft id.
+//! moves to the directory `corrupt-1`. The replica keeps its state, and asks the leader to add its new Raft id.
 //!
 //! # Invariants
 //!
 //! - A replica that has lost a part of its log never votes under the same Raft id again.
-//! - Only damage starts a repair. A full disk or a wrong option ends the process, and leaves the files in place.
-//! - A repair keeps the damaged files, and continues after a crash.
+//! - Only corruption starts a repair. A full disk or a wrong option ends the process, and leaves the files in place.
+//! - A repair keeps the corrupt files, and continues after a crash.
 //! - A replica whose orders differ from those of the majority waits for an operator, because it may have the only copy
 //!   of some orders.
 //!

@@ -1,12 +1,12 @@
 //! What a replica does when it cannot use a part of its data directory (ADR 0014).
 //!
-//! It does not run Raft meanwhile, and its listeners say why. It replaces the damaged [`Part`] and keeps the other. The
+//! It does not run Raft meanwhile, and its listeners say why. It replaces the corrupt [`Part`] and keeps the other. The
 //! old files stay in place until their replacement is certain, because `bazaar recover` may need them, and then move
-//! into a directory `damaged-N`.
+//! into a directory `corrupt-N`.
 //!
-//! - **A damaged state** is replaced by that of any other replica, or else by one of the replica's own checkpoints. The
+//! - **A corrupt state** is replaced by that of any other replica, or else by one of the replica's own checkpoints. The
 //!   log and the vote are intact, so the replica keeps its Raft id, and the membership does not change.
-//! - **A damaged log** may have lost votes and entries on which the others count. The replica waits until a leader
+//! - **A corrupt log** may have lost votes and entries on which the others count. The replica waits until a leader
 //!   confirms a quorum without it, because that leader has every acknowledged order. Then it takes a new Raft id (ADR
 //!   0008), and asks to be added and promoted. While it waits, it offers its state to the others, which may need it to
 //!   form that quorum.
@@ -73,7 +73,7 @@ pub(crate) struct Stopper {
     data: PathBuf,
     shutdown: CancellationToken,
     state: OnceLock<Weak<ReplicatedState>>,
-    /// Held from the first fault until the process ends. Several threads can run into the same damage.
+    /// Held from the first fault until the process ends. Several threads can run into the same corruption.
     stopping: Mutex<()>,
 }
 
@@ -88,14 +88,14 @@ impl Stopper {
         self.state.get_or_init(|| Arc::downgrade(state));
     }
 
-    /// Ends the replica because of a fault in `part`. After damage, it records the fault and restarts the program in
+    /// Ends the replica because of a fault in `part`. After corruption, it records the fault and restarts the program in
     /// this process, which then begins the repair. A restart is the surest way to close all files and connections at
     /// once. After other failures, such as a full disk, the process exits.
     pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
         let _first = self.stopping.lock();
         if fault.is_untrusted() {
             // Restart only if the fault could be recorded in a file. Without that file, the next start might not find
-            // the damage, and the replica would restart in a loop.
+            // the corruption, and the replica would restart in a loop.
             let is_recorded = record_fault(&self.data, part, fault).is_ok();
             // Save the state, because the newest orders are only in the log and in memory. If the log is lost, memory
             // has this replica's last copy of them.
@@ -105,7 +105,7 @@ impl Stopper {
             }
             if is_recorded && self.shutdown.is_cancelled() {
                 // The operator has asked for this exit, and nothing is left to do for them. So it is no failure.
-                exit_now(&anyhow!("stopping with damaged data; the repair begins at the next start: {fault}"), 0);
+                exit_now(&anyhow!("stopping with corrupt data; the repair begins at the next start: {fault}"), 0);
             }
             if is_recorded {
                 let error = restart_now();
@@ -115,9 +115,9 @@ impl Stopper {
         exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
     }
 
-    /// Calls [`Self::stop`] if the state is damaged. If another thread is already stopping the replica, this never
+    /// Calls [`Self::stop`] if the state is corrupt. If another thread is already stopping the replica, this never
     /// returns, because the caller would exit and interrupt that thread.
-    pub(crate) fn stop_if_damaged(&self, state: &ReplicatedState) {
+    pub(crate) fn stop_if_corrupt(&self, state: &ReplicatedState) {
         match state.fault().filter(Fault::is_untrusted) {
             Some(fault) => self.stop(Part::State, &fault),
             // A thread in `stop` holds this lock until the process ends, so taking it waits for that thread.
@@ -127,7 +127,7 @@ impl Stopper {
 }
 
 /// What a replica needs to repair a part of its data directory. The methods return after the repair, or at `shutdown`.
-pub(crate) struct Damaged<'a> {
+pub(crate) struct Corrupt<'a> {
     pub(crate) id: ReplicaId,
     pub(crate) data: &'a Path,
     pub(crate) config: &'a ClusterConfig,
@@ -136,8 +136,8 @@ pub(crate) struct Damaged<'a> {
     pub(crate) shutdown: &'a CancellationToken,
 }
 
-impl Damaged<'_> {
-    /// Repairs a damaged log. Waits until a leader confirms a quorum without this replica, then sets the log aside and
+impl Corrupt<'_> {
+    /// Repairs a corrupt log. Waits until a leader confirms a quorum without this replica, then sets the log aside and
     /// creates a new identity.
     ///
     /// `state` is the replica's state, if that can be opened. Unless it is known to belong to the leader's cluster, it
@@ -164,8 +164,8 @@ impl Damaged<'_> {
         self.repeat(fault, source, attempt).await
     }
 
-    /// Repairs a damaged state. Fetches the state of another replica, or else rebuilds one from this replica's own
-    /// files, and sets the damaged one aside. The new state includes every entry that `log` has purged.
+    /// Repairs a corrupt state. Fetches the state of another replica, or else rebuilds one from this replica's own
+    /// files, and sets the corrupt one aside. The new state includes every entry that `log` has purged.
     pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogBounds) -> Result<()> {
         let Self { id, data, .. } = *self;
         let caller = self.tls.caller();
@@ -200,10 +200,10 @@ impl Damaged<'_> {
         let (gauge, summary) = if fault.kind == FaultKind::Diverged {
             (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
         } else {
-            (metrics::DAMAGED.gauge(), "has damaged data and does not vote until it is repaired")
+            (metrics::CORRUPT.gauge(), "has corrupt data and does not vote until it is repaired")
         };
         gauge.set(1.0);
-        metrics::DAMAGED_COPIES.gauge().set(copies(self.data) as f64);
+        metrics::CORRUPT_COPIES.gauge().set(copies(self.data) as f64);
         let problem = format!("replica {} {summary}", self.id);
         tracing::error!("{problem}: {fault}");
         let health =
@@ -266,8 +266,8 @@ fn cluster_of(data: &Path) -> Option<String> {
 /// Moves the files of `parts` from the data directory into `directory`, and calls `replace` to create their successors.
 /// The directory is inside the data directory, because that is often a mount point and cannot be renamed.
 ///
-/// The first part is the damaged one. The file with the reason is written first and moved last. So after a crash in
-/// between, that part still counts as damaged, and the repair continues with the same directory.
+/// The first part is the corrupt one. The file with the reason is written first and moved last. So after a crash in
+/// between, that part still counts as corrupt, and the repair continues with the same directory.
 fn set_aside(
     data: &Path,
     directory: &Path,
@@ -275,7 +275,7 @@ fn set_aside(
     fault: &Fault,
     replace: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    assert_eq!(fault.kind, FaultKind::Damaged, "only an operator replaces a replica with different orders");
+    assert_eq!(fault.kind, FaultKind::Corrupt, "only an operator replaces a replica with different orders");
     let part = parts[0];
     let sync = || [directory, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
     let steps = || -> Result<()> {
@@ -300,7 +300,7 @@ fn set_aside(
         fs::rename(data.join(part.reason_file()), directory.join(REASON_FILE))?;
         Ok(sync()?)
     };
-    steps().with_context(|| format!("cannot move the damaged files to {}", directory.display()))?;
+    steps().with_context(|| format!("cannot move the corrupt files to {}", directory.display()))?;
     let event = EventDetails::SetAside { directory: directory.display().to_string(), reason: fault.to_string() };
     // Raft is not running, so the event gets term 0.
     Events::open(data).note(0, event);
@@ -320,7 +320,7 @@ mod tests {
             for steps in 0..=names.len() + 1 {
                 let root = tempfile::tempdir().unwrap();
                 let data = root.path();
-                let directory = root.path().join("damaged-1");
+                let directory = root.path().join("corrupt-1");
                 drop(DataDir::open(&directory, DATA_KIND, DATA_FORMAT).unwrap());
                 for (step, name) in names.iter().chain(other.files()).enumerate() {
                     fs::write(if step < steps.min(names.len()) { &directory } else { data }.join(name), name).unwrap();
@@ -330,7 +330,7 @@ mod tests {
                     replace().unwrap();
                 }
                 assert_eq!(copies(data), 0);
-                set_aside(data, &directory, &[part], &Fault::damaged("why"), replace).unwrap();
+                set_aside(data, &directory, &[part], &Fault::corrupt("why"), replace).unwrap();
                 for (place, names) in [(directory.as_path(), names), (data, other.files())] {
                     assert!(names.iter().all(|name| fs::read_to_string(place.join(name)).unwrap() == *name));
                 }
@@ -342,12 +342,12 @@ mod tests {
 
     /// Without the mark, the next start would take a half-empty directory for an intact or a new one.
     #[test]
-    fn a_part_stays_marked_as_damaged_until_its_replacement_is_in_place() {
+    fn a_part_stays_marked_as_corrupt_until_its_replacement_is_in_place() {
         for part in [Part::Log, Part::State] {
             let root = tempfile::tempdir().unwrap();
             let data = root.path();
-            let directory = data.join("damaged-1");
-            let fault = Fault::damaged("why");
+            let directory = data.join("corrupt-1");
+            let fault = Fault::corrupt("why");
             part.files().iter().for_each(|name| fs::write(data.join(name), name).unwrap());
             let replace = || {
                 assert_eq!(recorded_fault(data, part).unwrap(), Some(fault.clone()));

@@ -30,7 +30,7 @@ use crate::{
     },
     startup::{
         Listeners, joining,
-        repair::{Damaged, Stopper},
+        repair::{Corrupt, Stopper},
     },
     state_machine::{ReplicatedState, index_of, store::LastApplied},
 };
@@ -58,7 +58,7 @@ pub async fn run(
     let auth = Auth::load(config.auth.as_ref())?;
     let data = lock_directory(&options.data)?;
     let stopper = Stopper::new(data.path(), &shutdown);
-    let damaged = Damaged {
+    let corrupt = Corrupt {
         id: options.id,
         data: data.path(),
         config: &config,
@@ -66,18 +66,18 @@ pub async fn run(
         listeners: &listeners,
         shutdown: &shutdown,
     };
-    let Some(stores) = open_stores(&damaged, &auth, &options, &stopper).await? else { return Ok(()) };
-    // From here on Raft runs, so damage cannot be repaired in place. `stopper` then saves the state and restarts the
-    // program, and the new start repairs the damage.
+    let Some(stores) = open_stores(&corrupt, &auth, &options, &stopper).await? else { return Ok(()) };
+    // From here on Raft runs, so corruption cannot be repaired in place. `stopper` then saves the state and restarts the
+    // program, and the new start repairs the corruption.
     let state = Arc::clone(&stores.state);
     stopper.protect(&state);
-    let stop_if_damaged = |_: &anyhow::Error| stopper.stop_if_damaged(&state);
+    let stop_if_corrupt = |_: &anyhow::Error| stopper.stop_if_corrupt(&state);
     // Stop the listeners first and the work behind them last, so that open requests get their responses.
     let listen = CancellationToken::new();
     let work = CancellationToken::new();
     let log = stores.log.clone();
     let Started { node, mut tasks, raft, gate, events } =
-        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_damaged)?;
+        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_corrupt)?;
     tracing::info!(id = node.id(), cluster = node.cluster_id(), "replica started");
     let admin = Admin {
         node: Arc::clone(&node),
@@ -112,47 +112,47 @@ pub async fn run(
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
     };
-    let result = result.inspect_err(stop_if_damaged);
+    let result = result.inspect_err(stop_if_corrupt);
     work.cancel();
     while tasks.join_next().await.is_some() {}
     let stopped = raft.shutdown().await.context("cannot stop Raft");
     result.and(stopped)
 }
 
-/// Opens and locks the data directory. If its marker file `BAZAAR` is damaged or missing, writes it again; the marker
+/// Opens and locks the data directory. If its marker file `BAZAAR` is corrupt or missing, writes it again; the marker
 /// holds nothing that the replica must remember.
 fn lock_directory(data: &Path) -> Result<DataDir> {
     if has_lost_marker(data) {
-        tracing::warn!("the file BAZAAR in {} is damaged or missing; writing it again", data.display());
+        tracing::warn!("the file BAZAAR in {} is corrupt or missing; writing it again", data.display());
         DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
     }
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
 }
 
-/// Opens both parts of the data directory, and repairs those that are damaged. Returns `None` at a shutdown.
+/// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` at a shutdown.
 async fn open_stores(
-    damaged: &Damaged<'_>,
+    corrupt: &Corrupt<'_>,
     auth: &Auth,
     options: &Options,
     stopper: &Arc<Stopper>,
 ) -> Result<Option<Stores>> {
-    let Damaged { data, shutdown, .. } = *damaged;
+    let Corrupt { data, shutdown, .. } = *corrupt;
     if recorded_fault(data, Part::State)?.is_none() {
         // The state needs no repair, so a leftover replacement is useless. It may even be what has filled the disk.
         replacement::discard(data).await?;
     }
-    // If the log is damaged, the state is opened early, so that other replicas can fetch it during the repair.
+    // If the log is corrupt, the state is opened early, so that other replicas can fetch it during the repair.
     let mut state = None;
     let (identity, mut log) = loop {
-        let fault = match unless_damaged(data, Part::Log, open_log(damaged, auth, options, stopper)).await? {
+        let fault = match unless_corrupt(data, Part::Log, open_log(corrupt, auth, options, stopper)).await? {
             Ok(Some(opened)) => break opened,
             Ok(None) => return Ok(None),
             Err(fault) => fault,
         };
         if state.is_none() {
-            state = unless_damaged(data, Part::State, async { ReplicatedState::open(data) }).await?.ok();
+            state = unless_corrupt(data, Part::State, async { ReplicatedState::open(data) }).await?.ok();
         }
-        damaged.replace_log(&fault, &mut state).await?;
+        corrupt.replace_log(&fault, &mut state).await?;
         if shutdown.is_cancelled() {
             return Ok(None);
         }
@@ -160,11 +160,11 @@ async fn open_stores(
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     loop {
         let opened = state.take();
-        let fault = match unless_damaged(data, Part::State, open_state(damaged, opened, &mut log, &identity)).await? {
+        let fault = match unless_corrupt(data, Part::State, open_state(corrupt, opened, &mut log, &identity)).await? {
             Ok(state) => return Ok(Some(Stores { identity, log, state })),
             Err(fault) => fault,
         };
-        damaged.replace_state(&fault, &cluster_id, log.bounds()).await?;
+        corrupt.replace_state(&fault, &cluster_id, log.bounds()).await?;
         if shutdown.is_cancelled() {
             return Ok(None);
         }
@@ -172,16 +172,16 @@ async fn open_stores(
 }
 
 /// Runs `open` for one part of the data directory, and sorts its errors. `Ok(Err(fault))` means that the part is
-/// damaged or has diverged. `Err` is any other error, such as a full disk or a wrong option, which leaves the data
+/// corrupt or has diverged. `Err` is any other error, such as a full disk or a wrong option, which leaves the data
 /// intact.
-async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
-    // An earlier run found damage. The checks at the start might not find it again.
+async fn unless_corrupt<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
+    // An earlier run found corruption. The checks at the start might not find it again.
     if let Some(fault) = recorded_fault(data, part)? {
         return Ok(Err(fault));
     }
     match open.await {
         Ok(opened) => Ok(Ok(opened)),
-        // Damage or divergence becomes `Ok(Err(fault))`. Any other error stays `Err(error)`.
+        // Corruption or divergence becomes `Ok(Err(fault))`. Any other error stays `Err(error)`.
         Err(error) => Fault::within(&error).filter(Fault::is_untrusted).map(Err).ok_or(error),
     }
 }
@@ -189,12 +189,12 @@ async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = R
 /// Loads the identity and opens the log. With a new directory, it first waits until the replica joins a cluster, and
 /// returns `None` if the shutdown comes first.
 async fn open_log(
-    damaged: &Damaged<'_>,
+    corrupt: &Corrupt<'_>,
     auth: &Auth,
     options: &Options,
     stopper: &Arc<Stopper>,
 ) -> Result<Option<(Identity, LogStore)>> {
-    let Damaged { data, listeners, tls, shutdown, .. } = *damaged;
+    let Corrupt { data, listeners, tls, shutdown, .. } = *corrupt;
     let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
     if identity.cluster_id.is_none() {
         let joined = joining::wait(listeners, tls, auth, identity, data.to_owned(), shutdown).await?;
@@ -210,7 +210,7 @@ async fn open_log(
 /// Opens the state, unless the caller has `opened` it already, and makes the log continue where the state ends. The two
 /// may not fit at first, because a repair replaces only one of them.
 async fn open_state(
-    &Damaged { data, config, .. }: &Damaged<'_>,
+    &Corrupt { data, config, .. }: &Corrupt<'_>,
     opened: Option<Arc<ReplicatedState>>,
     log: &mut LogStore,
     identity: &Identity,
@@ -221,7 +221,7 @@ async fn open_state(
     if is_successor_in(&position, identity.raft_id(), config, log) {
         // Stop here for a repair. The periodic comparison with the other replicas would not notice the old copy,
         // because it looks for this replica among the members in the state.
-        log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
+        log.fail(Fault::corrupt("its data directory is an old copy, from before it was replaced"));
     }
     if let Some(last) = position.last_applied {
         log.continue_after(last, identity.raft_id()).await?;
@@ -230,8 +230,8 @@ async fn open_state(
     // entries in between.
     let purged = log.bounds().purged;
     state.generations.forget_checkpoint_before(purged);
-    // Raft does not start with a purged log and no snapshot, so create a checkpoint here, where damage is returned as
-    // an error. If Raft had to ask for one, damage would make it retry for ever.
+    // Raft does not start with a purged log and no snapshot, so create a checkpoint here, where corruption is returned as
+    // an error. If Raft had to ask for one, corruption would make it retry for ever.
     if purged.is_some() && state.generations.newest_checkpoint().is_none() {
         state.generations.make_checkpoint(&*state.flush_db()?)?;
     }
@@ -260,7 +260,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
     match log.owner()? {
         Some(owner) if owner == own => {}
         // The files come from different directories. The votes in this log are those of another replica.
-        Some(owner) => bail!(Fault::damaged(format!(
+        Some(owner) => bail!(Fault::corrupt(format!(
             "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
              {cluster_id}",
             data.display(),
@@ -269,7 +269,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
             own.id
         ))),
         // RocksDB has created an empty log in place of a lost one.
-        None if identity.has_log => bail!(Fault::damaged(format!(
+        None if identity.has_log => bail!(Fault::corrupt(format!(
             "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote",
             data.display()
         ))),
@@ -291,7 +291,7 @@ fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path)
     let Some(purged) = log.bounds().purged.map(|id| id.index) else { return Ok(()) };
     match state.last_included_index() {
         Some(reached) if reached >= purged => Ok(()),
-        reached => bail!(Fault::damaged(format!(
+        reached => bail!(Fault::corrupt(format!(
             "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}",
             data.display(),
             reached.unwrap_or(0),
@@ -310,7 +310,7 @@ mod tests {
         let mut identity = Identity::establish(data, 1, Some("c")).unwrap();
         let open = || LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap();
         let failed = open();
-        failed.fail(Fault::damaged("no write succeeds"));
+        failed.fail(Fault::corrupt("no write succeeds"));
         assert_eq!(claim_log(&failed, &mut identity, data).await.unwrap_err().to_string(), "no write succeeds");
         assert!(!Identity::peek(data).unwrap().has_log, "the next start would take the log for lost");
         drop(failed);

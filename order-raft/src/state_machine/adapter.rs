@@ -149,7 +149,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                     let message = fault.message.clone();
                     if fault.is_untrusted() {
                         // A file of the state is missing or unreadable. No retry brings it back.
-                        self.state.note_old_damage(fault);
+                        self.state.note_old_corruption(fault);
                     }
                     let is_new = self.state.snapshot_problem.note((), &message);
                     if is_new {

@@ -1,4 +1,4 @@
-//! Whether this replica is fit for work: the room on its disk, damage in its old data, its plans to leave for a repair,
+//! Whether this replica is fit for work: the room on its disk, corruption in its old data, its plans to leave for a repair,
 //! and whether it keeps up with the leader. Raft knows none of this.
 
 use std::{
@@ -25,9 +25,9 @@ pub struct Condition {
     pub(crate) state: Arc<ReplicatedState>,
     /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
-    /// Damage in log entries that Raft has not needed so far.
-    pub(crate) old_log_damage: OnceLock<Fault>,
-    /// Why the repair of [`Self::damage`] has not begun.
+    /// Corruption in log entries that Raft has not needed so far.
+    pub(crate) old_log_corruption: OnceLock<Fault>,
+    /// Why the repair of [`Self::corruption`] has not begun.
     pub(crate) repair_obstacle: Problems<()>,
     /// Whether the disk of the data directory has enough free space.
     pub(crate) room: Mutex<Room>,
@@ -41,7 +41,7 @@ impl Condition {
         Self {
             state,
             is_leaving: false.into(),
-            old_log_damage: OnceLock::new(),
+            old_log_corruption: OnceLock::new(),
             repair_obstacle: Problems::default(),
             room: Mutex::default(),
             installing: tokio::sync::Mutex::default(),
@@ -49,11 +49,11 @@ impl Condition {
         }
     }
 
-    /// Returns known damage that has not stopped the replica, with the part that it is in; `None` if there is none. If
-    /// both parts are damaged, returns the state's damage, because the replica keeps its vote during that repair.
-    pub(crate) fn damage(&self) -> Option<(Part, Fault)> {
-        let of_state = self.state.old_damage().map(|fault| (Part::State, fault));
-        of_state.or_else(|| Some((Part::Log, self.old_log_damage.get()?.clone())))
+    /// Returns known corruption that has not stopped the replica, with the part that it is in; `None` if there is none. If
+    /// both parts are corrupt, returns the state's corruption, because the replica keeps its vote during that repair.
+    pub(crate) fn corruption(&self) -> Option<(Part, Fault)> {
+        let of_state = self.state.old_corruption().map(|fault| (Part::State, fault));
+        of_state.or_else(|| Some((Part::Log, self.old_log_corruption.get()?.clone())))
     }
 
     /// Whether the disk of the data directory is short of free space.

@@ -87,15 +87,15 @@ fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<
     })
 }
 
-/// Reads the order with this order number as an event. It must exist, so a missing one counts as damage.
+/// Reads the order with this order number as an event. It must exist, so a missing one counts as corruption.
 fn order(db: &StateDb, number: u64) -> Result<Event, Fault> {
-    db.order(number)?.map(Event::Order).ok_or_else(|| Fault::damaged(format!("order {number} is missing")))
+    db.order(number)?.map(Event::Order).ok_or_else(|| Fault::corrupt(format!("order {number} is missing")))
 }
 
-/// Reads the event with this event number, which is not an order. It must exist, so a missing one counts as damage.
+/// Reads the event with this event number, which is not an order. It must exist, so a missing one counts as corruption.
 fn other(db: &StateDb, number: u64) -> Result<Event, Fault> {
     let event = db.row(&rows::numbered(EVENT, number))?;
-    event.map(Event::Other).ok_or_else(|| Fault::damaged(format!("event {number} is missing")))
+    event.map(Event::Other).ok_or_else(|| Fault::corrupt(format!("event {number} is missing")))
 }
 
 /// Counts how many of the events up to `number` are orders. Each event that is not an order stores this count, and all

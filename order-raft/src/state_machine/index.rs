@@ -153,7 +153,7 @@ impl Index {
         let mut last = None;
         for number in numbers.by_ref().take(SEARCHED_ORDERS_MAX) {
             let number = number?;
-            let order = db.order(number)?.ok_or_else(|| Fault::damaged(format!("order {number} is missing")))?;
+            let order = db.order(number)?.ok_or_else(|| Fault::corrupt(format!("order {number} is missing")))?;
             last = Some(number);
             if query.name.is_none_or(|name| name == order.name) {
                 orders.push(order);

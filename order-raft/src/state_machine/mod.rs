@@ -14,7 +14,7 @@
 //!   `index.rs` finds them by stock or by account.
 //! - [`recent`] remembers which stocks the newest entries have changed, for the catalog.
 //! - [`snapshot`] manages *checkpoints*: copies of the database, made of hard links, which serve as Raft's snapshots.
-//! - [`invariants`] verifies the rows against each other. [`salvage`] builds one intact state from damaged ones.
+//! - [`invariants`] verifies the rows against each other. [`salvage`] builds one intact state from corrupt ones.
 //!
 //! # Example
 //!
@@ -186,36 +186,36 @@ impl ReplicatedState {
         store::record(&self.faults, fault);
     }
 
-    /// The first damage that was found in stored orders, outcomes or other rows, if any. Such damage does not stop the
+    /// The first corruption that was found in stored orders, outcomes or other rows, if any. Such corruption does not stop the
     /// replica: it can still vote and apply new entries, and does so until it has a replacement for its state.
-    pub fn old_damage(&self) -> Option<Fault> {
-        self.current_db().old_damage.get().cloned()
+    pub fn old_corruption(&self) -> Option<Fault> {
+        self.current_db().old_corruption.get().cloned()
     }
 
-    /// Records damage that was found in a checkpoint as [`Self::old_damage`]. A checkpoint shares its files with the
-    /// database, so the database is damaged too.
-    pub fn note_old_damage(&self, damage: Fault) {
-        self.current_db().old_damage.get_or_init(|| damage);
+    /// Records corruption that was found in a checkpoint as [`Self::old_corruption`]. A checkpoint shares its files with the
+    /// database, so the database is corrupt too.
+    pub fn note_old_corruption(&self, corruption: Fault) {
+        self.current_db().old_corruption.get_or_init(|| corruption);
     }
 
-    /// Verifies a checkpoint before it is sent to a follower, and fails if it is damaged or lost. If that is the newest
+    /// Verifies a checkpoint before it is sent to a follower, and fails if it is corrupt or lost. If that is the newest
     /// checkpoint, it also tries to create another one for the next attempt. Blocks.
     pub fn check_checkpoint(&self, path: &Path) -> Result<(), Fault> {
-        let damage = match StateDb::verify(path) {
+        let corruption = match StateDb::verify(path) {
             Ok(()) if path.exists() => return Ok(()),
-            Ok(()) => Fault::damaged(format!("the checkpoint {} was deleted", path.display())),
-            Err(damage) => damage,
+            Ok(()) => Fault::corrupt(format!("the checkpoint {} was deleted", path.display())),
+            Err(corruption) => corruption,
         };
-        if self.generations.is_newest(path) && self.old_damage().is_none() {
+        if self.generations.is_newest(path) && self.old_corruption().is_none() {
             match self.generations.replace_checkpoint(&*self.flush_db()?) {
-                Ok(()) => tracing::warn!("{damage}; created a new one"),
+                Ok(()) => tracing::warn!("{corruption}; created a new one"),
                 Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
-                    self.note_old_damage(damage.clone());
+                    self.note_old_corruption(corruption.clone());
                 }
-                Err(error) => tracing::error!("{damage}, and no new one can be created: {error:#}"),
+                Err(error) => tracing::error!("{corruption}, and no new one can be created: {error:#}"),
             }
         }
-        Err(damage)
+        Err(corruption)
     }
 
     /// Makes the applied entries durable. After a fault, it saves only those that had already reached the database.
@@ -444,8 +444,8 @@ impl ReplicatedState {
     /// checkpoint exists. Blocks.
     pub fn temporary_checkpoint(&self) -> Result<Option<TemporaryCheckpoint>> {
         self.generations.make_temporary_checkpoint(&*self.flush_db()?).inspect_err(|error| {
-            if let Some(damage) = Fault::within(error).filter(Fault::is_untrusted) {
-                self.note_old_damage(damage);
+            if let Some(corruption) = Fault::within(error).filter(Fault::is_untrusted) {
+                self.note_old_corruption(corruption);
             }
         })
     }

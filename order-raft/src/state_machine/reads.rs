@@ -149,7 +149,7 @@ impl ReplicatedState {
         let mut lines = 0;
         for id in ids.iter().take(query.limit) {
             let basket: Option<Basket> = db.read_in(&snapshot, ROWS, &rows::numbered(rows::BASKET, *id))?;
-            let basket = basket.ok_or_else(|| Fault::damaged(format!("the hold {id} has no basket")))?;
+            let basket = basket.ok_or_else(|| Fault::corrupt(format!("the hold {id} has no basket")))?;
             lines += basket.lines.len();
             items.push(basket);
             if lines >= BASKET_LINES_MAX {
@@ -173,7 +173,7 @@ impl ReplicatedState {
         for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))
         {
             let (key, position) = row?;
-            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(Fault::damaged)?;
+            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(Fault::corrupt)?;
             positions.push((name, position));
         }
         Ok(Page::new(positions, query.limit, self.index_after_apply()))

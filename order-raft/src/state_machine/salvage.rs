@@ -1,4 +1,4 @@
-//! Puts one intact state together from several that are damaged in different places, for a recovery.
+//! Puts one intact state together from several that are corrupt in different places, for a recovery.
 //!
 //! Orders and outcomes never change once they are written. So if one state cannot read some of them, any state that is
 //! at least as new can supply them; its later rows are left out. All other rows do change, so only a state that ends at
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::raft::fault::Fault;
 
-/// Fills the empty database `copy` with the content of `base`. Rows that are damaged in `base` are read from `others`.
+/// Fills the empty database `copy` with the content of `base`. Rows that are corrupt in `base` are read from `others`.
 /// The copy shares no file with its sources. Blocks.
 ///
 /// # Errors
@@ -48,7 +48,7 @@ pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<(
 }
 
 /// Copies the rows of one column family for which `belongs` is true, in the order of their keys. When a source hits
-/// damage, the next source continues after the last key that was read. Fails if all sources fail at the same place.
+/// corruption, the next source continues after the last key that was read. Fails if all sources fail at the same place.
 fn copy_family(
     sources: &[&StateDb],
     family: &str,

@@ -66,7 +66,7 @@ impl Drop for TemporaryCheckpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Newest {
     Trusted,
-    Damaged,
+    Corrupt,
 }
 
 impl Generations {
@@ -92,9 +92,9 @@ impl Generations {
             this.switch_to(&this.state.join(generation_name(1)))?;
         }
         let current = this.current()?;
-        // All other generations are deleted below, so a damaged name must not delete the state itself.
+        // All other generations are deleted below, so a corrupt name must not delete the state itself.
         if !found.is_empty() && !found.contains(&current) {
-            bail!(Fault::damaged(format!(
+            bail!(Fault::corrupt(format!(
                 "{} names {}, which does not exist",
                 this.current_file().display(),
                 current.display()
@@ -111,7 +111,7 @@ impl Generations {
     }
 
     /// Finds the newest checkpoint. Call this after opening the database: both share files through hard links, and
-    /// damage to the database must be reported first.
+    /// corruption to the database must be reported first.
     pub fn find_newest_checkpoint(&self) -> Result<()> {
         let mut found: Vec<(LastApplied, PathBuf)> = Vec::new();
         for directory in directories(&self.snapshots)? {
@@ -123,7 +123,7 @@ impl Generations {
             }
             match checked_position(&directory) {
                 Ok(position) => found.push((position, directory)),
-                // A damaged checkpoint needs no repair. New ones are made from the state, and this one is then deleted
+                // A corrupt checkpoint needs no repair. New ones are made from the state, and this one is then deleted
                 // as old.
                 Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
                     tracing::error!("{error:#}; not using it");
@@ -177,14 +177,14 @@ impl Generations {
         self.create(db, Newest::Trusted)
     }
 
-    /// Creates a checkpoint to replace the newest one, which is damaged. The two share most of their files, so the new
-    /// one is verified first. If it is damaged too, this fails and keeps the old one.
+    /// Creates a checkpoint to replace the newest one, which is corrupt. The two share most of their files, so the new
+    /// one is verified first. If it is corrupt too, this fails and keeps the old one.
     pub(super) fn replace_checkpoint(&self, db: &StateDb) -> Result<()> {
-        self.create(db, Newest::Damaged).map(drop)
+        self.create(db, Newest::Corrupt).map(drop)
     }
 
     /// Like [`Self::try_create`], but begins again if somebody deletes the directory `snapshots` meanwhile. That does not
-    /// harm the state, so it must neither stop the replica nor pass for damage.
+    /// harm the state, so it must neither stop the replica nor pass for corruption.
     fn create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // RocksDB creates a missing directory again when it opens a checkpoint, so only the inode shows a deletion. The
@@ -201,7 +201,7 @@ impl Generations {
     }
 
     /// Creates a checkpoint in a draft directory, gives it its final name, and deletes old ones. Returns its position and
-    /// its path. If the newest one is damaged, the new checkpoint is verified first, and replaces the newest one even if
+    /// its path. If the newest one is corrupt, the new checkpoint is verified first, and replaces the newest one even if
     /// both end at the same entry.
     fn try_create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
@@ -212,7 +212,7 @@ impl Generations {
         // Somebody may have deleted the directory `snapshots`.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
-        if newest == Newest::Damaged {
+        if newest == Newest::Corrupt {
             StateDb::verify(&draft)?;
         }
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
@@ -268,7 +268,7 @@ impl Generations {
         let mut all: Vec<PathBuf> =
             directories(&self.snapshots)?.into_iter().filter(|directory| !is_incomplete(directory)).collect();
         all.sort();
-        // Damaged checkpoints can have later names than the one in use, so the filter protects that one explicitly.
+        // Corrupt checkpoints can have later names than the one in use, so the filter protects that one explicitly.
         for directory in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|directory| !self.is_newest(directory)) {
             remove(&self.set_aside(directory)?)?;
         }
@@ -304,7 +304,7 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
 
 /// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a
 /// replacement that a repair has fetched. Skips directories that cannot be listed, and does not read `CURRENT`, which may
-/// be damaged.
+/// be corrupt.
 pub fn stored_states(root: &Path) -> Vec<PathBuf> {
     let generations = directories(&root.join("state")).unwrap_or_default();
     let replacement = Some(root.join(REPLACEMENT_DIRECTORY)).filter(|directory| directory.exists());
@@ -331,11 +331,11 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
 /// Reads the file `CURRENT` in a replica's directory `state`, and returns the directory of the generation that it names.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
-    let name = fs::read(&file).map_err(|error| Fault::damaged(format!("cannot read {}: {error}", file.display())))?;
+    let name = fs::read(&file).map_err(|error| Fault::corrupt(format!("cannot read {}: {error}", file.display())))?;
     // Reject paths that only end in a generation's name.
     let is_name = |name: &str| generation_number(Path::new(name)).is_some_and(|number| name == generation_name(number));
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));
-    let name = name.ok_or_else(|| Fault::damaged(format!("{} is damaged", file.display())))?;
+    let name = name.ok_or_else(|| Fault::corrupt(format!("{} is corrupt", file.display())))?;
     Ok(state.join(name))
 }
 
@@ -344,7 +344,7 @@ fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // If RocksDB's manifest file is truncated, a checkpoint opens as an earlier state. Only the name reveals that.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
-        bail!(Fault::damaged(format!(
+        bail!(Fault::corrupt(format!(
             "the checkpoint {} ends at another entry than its name says",
             checkpoint.display()
         )));

@@ -88,8 +88,8 @@ pub struct StateDb {
     pub(super) path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
-    /// The first damage found in old rows, which does not stop the replica: see [`super::ReplicatedState::old_damage`].
-    pub(super) old_damage: OnceLock<Fault>,
+    /// The first corruption found in old rows, which does not stop the replica: see [`super::ReplicatedState::old_corruption`].
+    pub(super) old_corruption: OnceLock<Fault>,
 }
 
 /// Holds the first fault of a state database, and wakes those who wait for one. After a fault, the replica must stop.
@@ -109,7 +109,7 @@ impl StateDb {
     pub fn open(path: &Path, faults: Faults) -> Result<Self> {
         let db = open_writable(path)
             .map_err(|fault| fault.during(format_args!("cannot open the state database {}", path.display())))?;
-        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_damage: OnceLock::new(), faults })
+        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_corruption: OnceLock::new(), faults })
     }
 
     /// Reads the position of a checkpoint without changing it.
@@ -130,12 +130,12 @@ impl StateDb {
             db: Some(db),
             path: path.to_owned(),
             retired: false.into(),
-            old_damage: OnceLock::new(),
+            old_corruption: OnceLock::new(),
             faults: Faults::new(None),
         })
     }
 
-    /// Reads all of a checkpoint to verify its checksums. Fails only if files are damaged or missing; other errors, and
+    /// Reads all of a checkpoint to verify its checksums. Fails only if files are corrupt or missing; other errors, and
     /// a checkpoint that was deleted as a whole, count as success.
     pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), Fault> {
@@ -154,7 +154,7 @@ impl StateDb {
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
         match read_all() {
             Err(fault) if fault.is_untrusted() && !is_deleted() => {
-                Err(fault.during(format_args!("the checkpoint {} is damaged", path.display())))
+                Err(fault.during(format_args!("the checkpoint {} is corrupt", path.display())))
             }
             _ => Ok(()),
         }
@@ -196,12 +196,12 @@ impl StateDb {
     }
 
     /// Records a fault, and returns it with the database's path in its message. `operation` is a column family or an
-    /// action such as "write". Damage in old rows is only noted; any other fault stops the replica.
+    /// action such as "write". Corruption in old rows is only noted; any other fault stops the replica.
     fn fault(&self, operation: &str, fault: Fault) -> Fault {
         let fault = fault.during(format_args!("cannot use the state database {} ({operation})", self.path.display()));
-        // Only the reader of a damaged order, outcome or row fails. If that is apply, it stops the replica itself.
+        // Only the reader of a corrupt order, outcome or row fails. If that is apply, it stops the replica itself.
         if [ORDERS, OUTCOMES, ROWS].contains(&operation) && fault.is_untrusted() {
-            self.old_damage.get_or_init(|| fault.clone());
+            self.old_corruption.get_or_init(|| fault.clone());
         } else {
             record(&self.faults, fault.clone());
         }
@@ -425,13 +425,13 @@ impl StateDb {
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
         require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
-        // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is no damage if
-        // one is deleted in between, and the next listing lacks it. Real damage fails again.
+        // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is no corruption if
+        // one is deleted in between, and the next listing lacks it. Real corruption fails again.
         let linked = link().or_else(|first| link().map_err(|_| first));
         let created = match linked {
             // File systems report missing support for links in several ways, and RocksDB copies only after some of them.
             Err(error)
-                if error.as_ref().contains("while link file") && Fault::from(&error).kind != FaultKind::Damaged =>
+                if error.as_ref().contains("while link file") && Fault::from(&error).kind != FaultKind::Corrupt =>
             {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {

@@ -132,7 +132,7 @@ async fn a_restored_cluster_sends_its_snapshot_to_a_new_member() -> Result<()> {
 }
 
 #[tokio::test]
-async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Result<()> {
+async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     ensure!(cluster.trade("before-the-backup", "S1", "buy", 3).await?.0 == 200);
     let file = cluster.directory().join("orders.backup");
@@ -154,7 +154,7 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
     let data = cluster.directory().join("restored");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 0x10;
-    for (bytes, word) in [(&flipped[..], "damaged"), (&whole[..whole.len() / 2], "truncated")] {
+    for (bytes, word) in [(&flipped[..], "corrupt"), (&whole[..whole.len() / 2], "truncated")] {
         fs::write(&elsewhere, bytes)?;
         for arguments in
             [&["backup", "inspect", text(&elsewhere)?][..], &["restore", text(&elsewhere)?, "--data", text(&data)?]]

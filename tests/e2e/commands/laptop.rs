@@ -60,7 +60,7 @@ fn processes_that_outlive_their_data_can_be_stopped() -> Result<()> {
     ensure!(cluster.pids()?.is_empty(), "processes are left");
     // What a replica leaves behind if it notices the deletion before that is complete.
     fs::create_dir_all(cluster.data().join("replica-2"))?;
-    fs::write(cluster.data().join("replica-2/DAMAGED"), "")?;
+    fs::write(cluster.data().join("replica-2/CORRUPT"), "")?;
     cluster.succeeds(&["start"])?;
     ensure!(buy(&cluster)? == 1);
     fs::rename(cluster.data(), cluster.data().with_file_name("more trash"))?;

@@ -296,7 +296,10 @@ fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
     let copy = cluster.data().join("catalog/copy");
     fs::remove_dir_all(&copy)?;
     fs::write(&copy, "")?;
-    ensure!(cluster.fails(&["restart", "catalog"])?.contains("catalog did not start: "), "the damage was not noticed");
+    ensure!(
+        cluster.fails(&["restart", "catalog"])?.contains("catalog did not start: "),
+        "the corruption was not noticed"
+    );
     fs::remove_file(&copy)?;
     cluster.succeeds(&["restart", "3"])?;
     cluster.succeeds(&["start"])?;

@@ -1,7 +1,7 @@
-//! Disk faults. A replica with damaged files is repaired. One whose disk fails exits with one error message that says what
+//! Disk faults. A replica with corrupt files is repaired. One whose disk fails exits with one error message that says what
 //! is wrong and what to do. The others accept trades, and no acknowledged order is lost.
 
-mod damage;
+mod corruption;
 mod lost;
 mod several;
 mod table;
@@ -60,8 +60,8 @@ fn orders_table(state: &Path) -> Result<PathBuf> {
 
 /// Stops a replica, and compacts its log and its state into one table file for each column family.
 ///
-/// Call this before you damage a table. Otherwise RocksDB rewrites the tables soon after the next start, and the test
-/// may damage a file that is no longer in use.
+/// Call this before you corruption a table. Otherwise RocksDB rewrites the tables soon after the next start, and the test
+/// may corrupt a file that is no longer in use.
 async fn stop_and_compact(cluster: &mut Cluster, id: u64) -> Result<()> {
     let data = cluster.data(Name::Replica(id));
     cluster.stop(Name::Replica(id)).await?;
@@ -106,7 +106,7 @@ async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
 }
 
 /// Makes `leader` lead, and flips a bit in a stored order of each of these running replicas, after their scrubs.
-async fn damage_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> Result<()> {
+async fn corrupt_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> Result<()> {
     for &id in ids {
         stop_and_compact(cluster, id).await?;
         cluster.restart(Name::Replica(id)).await?;
@@ -121,9 +121,9 @@ async fn damage_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> R
     Ok(())
 }
 
-/// Waits until a replica has moved its files to `damaged-NUMBER` and the cluster is healthy. Returns the recorded reason.
+/// Waits until a replica has moved its files to `corrupt-NUMBER` and the cluster is healthy. Returns the recorded reason.
 async fn repaired(cluster: &Cluster, id: u64, number: u32) -> Result<String> {
-    let file = cluster.data(Name::Replica(id)).join(format!("damaged-{number}/DAMAGED"));
+    let file = cluster.data(Name::Replica(id)).join(format!("corrupt-{number}/CORRUPT"));
     let reason = wait_until(format!("{} exists", file.display()), || async { fs::read_to_string(&file).ok() }).await?;
     cluster.wait_status("Healthy").await?;
     Ok(reason)

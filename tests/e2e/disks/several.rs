@@ -1,4 +1,4 @@
-//! Damage on several replicas at once. No repair may make it worse.
+//! Corruption on several replicas at once. No repair may make it worse.
 
 use std::fs;
 
@@ -8,13 +8,13 @@ use bazaar_order_raft::state_machine::{snapshot::current_generation, store::Stat
 use bazaar_protocol::ErrorKind;
 
 use super::{
-    SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, flip, largest, purged, repaired, stop_and_compact,
+    SMALL_SNAPSHOTS, check_the_rest, checkpoint, corrupt_old_orders, flip, largest, purged, repaired, stop_and_compact,
     trade,
 };
 
-/// Returns a cluster in which these replicas have noticed a damaged order, while replica 3 led. No log has that
+/// Returns a cluster in which these replicas have noticed a corrupt order, while replica 3 led. No log has that
 /// order, and no repair has begun before the last of them has noticed it.
-async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
+async fn with_corrupt_orders(corrupt: &[u64]) -> Result<Cluster> {
     let mut cluster = Cluster::start_with("raft.log_kept_entries = 5").await?;
     let records = trade(&cluster, "400").await?;
     cluster.check(Some(&records)).await?;
@@ -23,19 +23,19 @@ async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
         purged(&cluster, id).await?;
     }
     // A replica that has been repaired three times begins no other repair. Without this, the first replica could be
-    // repaired, or make the next one notice its damage and restart, before the test has asked that one.
-    let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("damaged-{number}")));
-    let earlier_repairs: Vec<_> = damaged.iter().flat_map(copies).collect();
+    // repaired, or make the next one notice its corruption and restart, before the test has asked that one.
+    let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("corrupt-{number}")));
+    let earlier_repairs: Vec<_> = corrupt.iter().flat_map(copies).collect();
     for directory in &earlier_repairs {
         fs::create_dir(directory)?;
-        fs::write(directory.join("DAMAGED"), "")?;
+        fs::write(directory.join("CORRUPT"), "")?;
     }
-    damage_old_orders(&mut cluster, damaged, 3).await?;
+    corrupt_old_orders(&mut cluster, corrupt, 3).await?;
     // A backup reads all files.
-    for id in damaged {
+    for id in corrupt {
         cluster.wait_backup_refused(*id, ErrorKind::Internal, "Corruption").await?;
     }
-    // A repair takes the first free name, so each `damaged-1` goes first, and in one step.
+    // A repair takes the first free name, so each `corrupt-1` goes first, and in one step.
     for (number, directory) in earlier_repairs.iter().enumerate() {
         fs::rename(directory, cluster.directory().join(format!("archived-{number}")))?;
     }
@@ -43,8 +43,8 @@ async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
 }
 
 #[tokio::test]
-async fn damaged_orders_of_the_leader_and_a_follower_are_replaced_without_a_change_of_members() -> Result<()> {
-    let cluster = with_damaged_orders(&[1, 3]).await?;
+async fn corrupt_orders_of_the_leader_and_a_follower_are_replaced_without_a_change_of_members() -> Result<()> {
+    let cluster = with_corrupt_orders(&[1, 3]).await?;
     for id in [1, 3] {
         repaired(&cluster, id, 1).await?;
     }
@@ -56,15 +56,15 @@ async fn damaged_orders_of_the_leader_and_a_follower_are_replaced_without_a_chan
 
 #[tokio::test]
 async fn without_an_intact_state_no_repair_begins_and_trades_go_on() -> Result<()> {
-    let cluster = with_damaged_orders(&REPLICAS).await?;
+    let cluster = with_corrupt_orders(&REPLICAS).await?;
     for id in REPLICAS {
         let waits =
-            format!("replica {id} has damaged data, and votes until it is repaired: the repair waits for an intact");
+            format!("replica {id} has corrupt data, and votes until it is repaired: the repair waits for an intact");
         cluster.wait_status(&waits).await?;
     }
     let (status, order) = cluster.trade("new", "S1", "buy", 1).await?;
     ensure!(status == 200, "{order}");
-    ensure!(REPLICAS.iter().all(|id| !cluster.data(Name::Replica(*id)).join("damaged-1").exists()));
+    ensure!(REPLICAS.iter().all(|id| !cluster.data(Name::Replica(*id)).join("corrupt-1").exists()));
     Ok(())
 }
 
@@ -103,7 +103,7 @@ async fn replicas_that_wait_for_each_other_do_not_quote_each_other() -> Result<(
         fs::remove_dir_all(cluster.data(name).join("snapshots"))?;
     }
     break_all_states(&mut cluster).await?;
-    cluster.wait_status("(replica 2: its state is damaged too, replica 3: its state is damaged too)").await.map(drop)
+    cluster.wait_status("(replica 2: its state is corrupt too, replica 3: its state is corrupt too)").await.map(drop)
 }
 
 #[tokio::test]
@@ -144,13 +144,13 @@ async fn two_intact_logs_and_the_state_of_the_third_replica_are_enough() -> Resu
 }
 
 #[tokio::test]
-async fn a_leader_whose_only_follower_needs_its_damaged_snapshot_takes_the_state_of_the_third_replica() -> Result<()> {
+async fn a_leader_whose_only_follower_needs_its_corrupt_snapshot_takes_the_state_of_the_third_replica() -> Result<()> {
     let mut cluster = Cluster::start_with("raft.log_kept_entries = 5").await?;
     cluster.kill(Name::Replica(1));
     let records = trade(&cluster, "400").await?;
     cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(3))).send().await?.error_for_status()?;
     purged(&cluster, 3).await?;
-    damage_old_orders(&mut cluster, &[3], 3).await?;
+    corrupt_old_orders(&mut cluster, &[3], 3).await?;
     // Since the compaction, the state shares no files with the checkpoint.
     flip(&largest(&checkpoint(&cluster.data(Name::Replica(3)))?, "0", ".sst")?, |bytes| bytes / 3)?;
     cluster.stop(Name::Replica(2)).await?;
@@ -176,7 +176,7 @@ async fn a_leader_that_has_lost_its_checkpoint_makes_another_for_the_follower_th
     fs::remove_file(checkpoint(&data)?.join("CURRENT"))?;
     cluster.restart(Name::Replica(1)).await?;
     let records = trade(&cluster, "20").await?;
-    ensure!(!data.join("damaged-1").exists());
+    ensure!(!data.join("corrupt-1").exists());
     check_the_rest(&cluster, &records).await
 }
 
@@ -213,9 +213,9 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
     for id in REPLICAS {
         // The first one to notice can begin its repair before the others have stopped.
         let has_restarted = || async {
-            cluster.health(id).await.ok().filter(|health| health.is_damaged() || health.damaged_copies > 0)
+            cluster.health(id).await.ok().filter(|health| health.is_corrupt() || health.corrupt_copies > 0)
         };
-        wait_until("it has noticed its damage", has_restarted).await?;
+        wait_until("it has noticed its corruption", has_restarted).await?;
     }
     cluster.kill_all()?;
     for id in REPLICAS {

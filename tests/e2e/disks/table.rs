@@ -1,4 +1,4 @@
-//! Every kind of file in a replica's data directory × every kind of damage × the state of the other replicas, with TLS.
+//! Every kind of file in a replica's data directory × every kind of corruption × the state of the other replicas, with TLS.
 //!
 //! The kinds of files are read from a real directory, so a new file gets its cells without a change here. In each cell,
 //! all acknowledged orders must survive, and the cluster must become healthy without an operator.
@@ -26,11 +26,11 @@ const VICTIM: u64 = 2;
 const BEHIND: u64 = 1;
 /// Apart from the victim, only it has the newest orders.
 const LEADER: u64 = 3;
-/// The sample takes one of so many cells. The number is prime, so that it meets all kinds of damage.
+/// The sample takes one of so many cells. The number is prime, so that it meets all kinds of corruption.
 const SAMPLE_EVERY: usize = 17;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Damage {
+enum Corruption {
     HeaderBit,
     LengthBit,
     BodyBit,
@@ -51,7 +51,7 @@ enum Others {
 struct Cell {
     /// A file or directory, relative to the data directory.
     path: PathBuf,
-    damage: Damage,
+    corruption: Corruption,
     others: Others,
 }
 
@@ -99,9 +99,9 @@ impl Table {
         self.cluster.data(Name::Replica(VICTIM)).with_extension("intact")
     }
 
-    /// Leaves out damage that would change nothing, such as an older copy of a file that is never modified.
+    /// Leaves out corruption that would change nothing, such as an older copy of a file that is never modified.
     fn cells(&self) -> Result<Vec<Cell>> {
-        use Damage::*;
+        use Corruption::*;
         let intact = self.intact();
         let numbers = Regex::new("[0-9]+")?;
         let mut all = files(&intact)?;
@@ -115,15 +115,15 @@ impl Table {
         }
         let mut cells = Vec::new();
         for path in kinds.values() {
-            for damage in [HeaderBit, LengthBit, BodyBit, LastRecordBit, Truncated, Zeroed, Deleted, OlderCopy] {
-                let applies = match damage {
+            for corruption in [HeaderBit, LengthBit, BodyBit, LastRecordBit, Truncated, Zeroed, Deleted, OlderCopy] {
+                let applies = match corruption {
                     Deleted => true,
                     OlderCopy => self.older_copy(path).is_some(),
                     _ => fs::read(intact.join(path)).is_ok_and(|bytes| !bytes.is_empty()),
                 };
                 if applies {
                     let both = [Others::Healthy, Others::BehindAndLeaderDown];
-                    cells.extend(both.map(|others| Cell { path: path.to_path_buf(), damage, others }));
+                    cells.extend(both.map(|others| Cell { path: path.to_path_buf(), corruption, others }));
                 }
             }
         }
@@ -139,22 +139,22 @@ impl Table {
         copies.find(|copy| copy.exists() && content(copy) != content(&self.intact().join(path)))
     }
 
-    fn damage(&self, Cell { path, damage, .. }: &Cell) -> Result<()> {
+    fn corrupt(&self, Cell { path, corruption, .. }: &Cell) -> Result<()> {
         let target = self.cluster.data(Name::Replica(VICTIM)).join(path);
         let remove = || if target.is_dir() { fs::remove_dir_all(&target) } else { fs::remove_file(&target) };
         let mut bytes = fs::read(&target).unwrap_or_default();
         let record = middle_record(path, &bytes);
         let length = bytes.len();
-        match damage {
-            Damage::HeaderBit => bytes[record] ^= 1,
+        match corruption {
+            Corruption::HeaderBit => bytes[record] ^= 1,
             // The record then seems to extend beyond the end of the file, like a torn write.
-            Damage::LengthBit => bytes[record + 5] ^= 0x40,
-            Damage::BodyBit => bytes[length / 3] ^= 1,
-            Damage::LastRecordBit => bytes[length - 3] ^= 1,
-            Damage::Truncated => bytes.truncate(length / 2),
-            Damage::Zeroed => bytes.fill(0),
-            Damage::Deleted => return Ok(remove()?),
-            Damage::OlderCopy => {
+            Corruption::LengthBit => bytes[record + 5] ^= 0x40,
+            Corruption::BodyBit => bytes[length / 3] ^= 1,
+            Corruption::LastRecordBit => bytes[length - 3] ^= 1,
+            Corruption::Truncated => bytes.truncate(length / 2),
+            Corruption::Zeroed => bytes.fill(0),
+            Corruption::Deleted => return Ok(remove()?),
+            Corruption::OlderCopy => {
                 remove()?;
                 return copy_directory(&self.older_copy(path).context("there is no older copy")?, &target);
             }
@@ -169,16 +169,16 @@ impl Table {
             fs::remove_dir_all(&data)?;
             copy_directory(&data.with_extension("intact"), &data)?;
         }
-        self.damage(cell)?;
+        self.corrupt(cell)?;
         let cluster = &mut self.cluster;
-        let set_aside = cluster.data(Name::Replica(VICTIM)).join("damaged-1");
+        let set_aside = cluster.data(Name::Replica(VICTIM)).join("corrupt-1");
         let last = Name::Replica(if cell.others == Others::Healthy { VICTIM } else { LEADER });
         for name in cluster.names().filter(|name| *name != last) {
             cluster.launch(name, false)?;
         }
         // If the victim helps to elect a leader that lacks orders, this trade takes the number of one of them.
-        let traded = wait_until("the cluster trades, or the victim reports its damage", || async {
-            if cluster.health(VICTIM).await.is_ok_and(|health| health.is_damaged()) {
+        let traded = wait_until("the cluster trades, or the victim reports its corruption", || async {
+            if cluster.health(VICTIM).await.is_ok_and(|health| health.is_corrupt()) {
                 return Some(None);
             }
             let (_, answer) =
@@ -198,7 +198,7 @@ impl Table {
             "{answer}"
         );
         cluster.check(Some(&self.acknowledged)).await?;
-        ensure!(!set_aside.with_file_name("damaged-2").exists(), "the victim was repaired twice");
+        ensure!(!set_aside.with_file_name("corrupt-2").exists(), "the victim was repaired twice");
         Ok(set_aside.exists())
     }
 }
@@ -237,7 +237,7 @@ async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
                 "FAILED"
             }
         };
-        println!("{} {:?} {:?}: {result}", cell.path.display(), cell.damage, cell.others);
+        println!("{} {:?} {:?}: {result}", cell.path.display(), cell.corruption, cell.others);
         *counts.entry((cell.others, result)).or_insert(0) += 1;
     }
     println!("{counts:?}");
@@ -246,24 +246,24 @@ async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_replica_with_any_damage_to_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
+async fn a_replica_with_any_corruption_to_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
     let is_log = |path: &Path| path.starts_with("raft") && path.extension().is_some_and(|extension| extension == "log");
     run_cells(|_, cell| is_log(&cell.path) && cell.others == Others::BehindAndLeaderDown).await
 }
 
 #[tokio::test]
-async fn acknowledged_orders_survive_a_sample_of_all_damage() -> Result<()> {
+async fn acknowledged_orders_survive_a_sample_of_all_corruption() -> Result<()> {
     run_cells(|number, _| number.is_multiple_of(SAMPLE_EVERY)).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "long"), ignore = "needs --long")]
-async fn acknowledged_orders_survive_all_damage_while_the_others_are_healthy() -> Result<()> {
+async fn acknowledged_orders_survive_all_corruption_while_the_others_are_healthy() -> Result<()> {
     run_cells(|_, cell| cell.others == Others::Healthy).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "long"), ignore = "needs --long")]
-async fn acknowledged_orders_survive_all_damage_while_one_is_behind_and_the_leader_is_down() -> Result<()> {
+async fn acknowledged_orders_survive_all_corruption_while_one_is_behind_and_the_leader_is_down() -> Result<()> {
     run_cells(|_, cell| cell.others == Others::BehindAndLeaderDown).await
 }

@@ -63,7 +63,7 @@ pub(crate) fn backups(bytes: &[u8]) -> bool {
         0 => read(rest).is_some(),
         1 => read(&with_checksums(rest)).is_some(),
         2 => generated(&mut Unstructured::new(rest)).is_ok(),
-        _ => damaged(&mut Unstructured::new(rest)).unwrap_or(false),
+        _ => corrupt(&mut Unstructured::new(rest)).unwrap_or(false),
     }
 }
 
@@ -135,16 +135,16 @@ fn generated(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 }
 
 /// A backup is rejected if one byte was changed or added, or if it was truncated.
-fn damaged(u: &mut Unstructured<'_>) -> Result<bool> {
+fn corrupt(u: &mut Unstructured<'_>) -> Result<bool> {
     let archive = generated(u)?;
     let place = u.int_in_range(0..=archive.len() - 1)?;
-    let mut damaged = archive.clone();
+    let mut corrupt = archive.clone();
     match u.int_in_range(0..=2)? {
-        0 => damaged[place] ^= u.int_in_range(1..=255_u8)?,
-        1 => damaged.truncate(place),
-        _ => damaged.insert(place, u.arbitrary()?),
+        0 => corrupt[place] ^= u.int_in_range(1..=255_u8)?,
+        1 => corrupt.truncate(place),
+        _ => corrupt.insert(place, u.arbitrary()?),
     }
-    let error = read_archive(&damaged[..], &mut Contents::default()).expect_err("a damaged backup is rejected");
+    let error = read_archive(&corrupt[..], &mut Contents::default()).expect_err("a corrupt backup is rejected");
     assert!(!matches!(error, ArchiveError::Unreadable(_) | ArchiveError::Unwritable(_)), "{error}");
     Ok(true)
 }

@@ -30,8 +30,8 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const TOKEN_FILE: &str = "playground-token";
 /// The file that records the number of frontends at the last start.
 const FRONTENDS_FILE: &str = "frontends";
-/// The file in which a replica says that its data is damaged.
-const DAMAGE_NOTE: &str = "DAMAGED";
+/// The file in which a replica says that its data is corrupt.
+const CORRUPTION_NOTE: &str = "CORRUPT";
 /// The directory with the certificates and the token that `--secure` creates.
 const CREDENTIALS_DIRECTORY: &str = "cluster-credentials";
 
@@ -76,7 +76,7 @@ impl ClusterDirectory {
         let mut directories = Vec::new();
         for (path, _, extension) in named_after_processes(&self.path)? {
             let is_replaced = extension.strip_prefix("replaced-").is_some_and(|number| number.parse::<u32>().is_ok());
-            let is_ours = [MARKER, DAMAGE_NOTE].iter().any(|file| path.join(file).is_file());
+            let is_ours = [MARKER, CORRUPTION_NOTE].iter().any(|file| path.join(file).is_file());
             if is_ours && (extension.is_empty() || is_replaced) {
                 directories.push(path);
             }
@@ -84,14 +84,14 @@ impl ClusterDirectory {
         Ok(directories)
     }
 
-    /// Deletes the file `DAMAGED` from each data directory that contains nothing else.
+    /// Deletes the file `CORRUPT` from each data directory that contains nothing else.
     ///
     /// If a user deletes the data of a running cluster with `rm -r`, a replica may notice and write that file after
-    /// `rm` has passed. The file would then make a new replica look damaged.
+    /// `rm` has passed. The file would then make a new replica look corrupt.
     pub(crate) fn remove_stray_notes(&self) -> Result<()> {
         for directory in self.data_directories()? {
             if fs::read_dir(&directory).is_ok_and(|entries| entries.count() == 1) {
-                let _ = fs::remove_file(directory.join(DAMAGE_NOTE));
+                let _ = fs::remove_file(directory.join(CORRUPTION_NOTE));
             }
         }
         Ok(())

@@ -86,7 +86,7 @@ use crate::{
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to look for a leader. After a failure there is none for a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a damaged replica gets to begin repairing itself. After that, a command stops waiting for it and tells the
+/// How long a corrupt replica gets to begin repairing itself. After that, a command stops waiting for it and tells the
 /// user.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two polls of a process.
@@ -539,11 +539,11 @@ impl LocalCluster {
             ));
             return Ok(None);
         }
-        // A damaged replica that does not repair itself counts as started. An error would stop the other processes, and
+        // A corrupt replica that does not repair itself counts as started. An error would stop the other processes, and
         // the operator needs them to replace it.
         if let Name::Replica(id) = name
             && started.elapsed() >= REPAIR_TIMEOUT
-            && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
+            && health(&self.context, config, id).await.is_some_and(|health| health.is_corrupt())
         {
             print_note(&format!("{name} does not vote: {failure}"));
             let all = join_all(config.replicas.iter().map(|replica| health(&self.context, config, replica.id))).await;

@@ -84,7 +84,7 @@ pub struct Health {
     #[serde(default)]
     pub sync_ms: u64,
     /// The number of directories with the files of earlier repairs, which an operator should look at and delete.
-    pub damaged_copies: usize,
+    pub corrupt_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, f64>)]
@@ -122,7 +122,7 @@ impl Health {
             no_space: false,
             isolated: false,
             sync_ms: 0,
-            damaged_copies: 0,
+            corrupt_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,
             frontends: Vec::new(),
@@ -135,13 +135,13 @@ impl Health {
     }
 
     /// Whether the replica has data that it cannot trust.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupt(&self) -> bool {
         self.role == Role::Joining && !self.problems.is_empty()
     }
 
-    /// The role as a lower-case word for people, or `damaged` if the replica cannot trust its data.
+    /// The role as a lower-case word for people, or `corrupt` if the replica cannot trust its data.
     pub fn role_name(&self) -> String {
-        if self.is_damaged() { "damaged".into() } else { format!("{:?}", self.role).to_lowercase() }
+        if self.is_corrupt() { "corrupt".into() } else { format!("{:?}", self.role).to_lowercase() }
     }
 }
 

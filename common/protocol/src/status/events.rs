@@ -32,7 +32,7 @@ pub struct RaftEvent {
 pub enum EventDetails {
     /// The replica started; `starts` counts the starts with this data directory.
     Started { starts: u64 },
-    /// The replica moved its damaged files into this directory, and rejoins the cluster without them.
+    /// The replica moved its corrupt files into this directory, and rejoins the cluster without them.
     SetAside { directory: String, reason: String },
     /// The replica is shutting down.
     Stopping,
@@ -267,7 +267,7 @@ impl fmt::Display for EventDetails {
             Self::Started { starts: 1 } => write!(f, "started for the first time with this log"),
             Self::Started { starts } => write!(f, "started (start {starts} with this data directory)"),
             Self::SetAside { directory, reason } => {
-                write!(f, "moved its damaged files to {directory}: {reason}")
+                write!(f, "moved its corrupt files to {directory}: {reason}")
             }
             Self::Stopping => write!(f, "stopping"),
             Self::StoodForElection => write!(f, "stands for election, and votes for itself"),

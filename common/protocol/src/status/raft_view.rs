@@ -238,7 +238,7 @@ pub struct StoppedLog {
     pub applied: Option<LogPosition>,
     pub entries: Vec<StoppedEntry>,
     /// Why the log lacks entries or a vote that it once had.
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
 }
 
 /// The vote in a stopped replica's log.

@@ -10,7 +10,7 @@
 //! trailer  BLAKE3 of header and files (32 bytes)
 //! ```
 //!
-//! Numbers are big-endian. The trailer detects any damage, and the other checksums tell where it is. If one bit of the
+//! Numbers are big-endian. The trailer detects any corruption, and the other checksums tell where it is. If one bit of the
 //! second file flips, for example, the reader stops after that file and names it in the error.
 //!
 //! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
@@ -119,7 +119,7 @@ pub struct RecoverySource {
     /// The last log entry that can be read from this directory.
     pub log_end: Option<LogPosition>,
     /// What is wrong with this directory, if its log may have had more entries than can be read.
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
 }
 
 /// Why a backup could not be read or unpacked.
@@ -131,8 +131,8 @@ pub enum ArchiveError {
     OtherFormat(u32),
     #[error("truncated: the file ends in {0}")]
     Truncated(String),
-    #[error("damaged: {0}")]
-    Damaged(String),
+    #[error("corrupt: {0}")]
+    Corrupt(String),
     #[error("cannot read the file: {0}")]
     Unreadable(io::Error),
     #[error("cannot write the restored files: {0}")]
@@ -282,11 +282,11 @@ pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified,
     let mut trailer = [0; blake3::OUT_LEN];
     input.read_all(&mut trailer, "the final checksum")?;
     if trailer != *expected.as_bytes() {
-        return Err(ArchiveError::Damaged("the final checksum is wrong".into()));
+        return Err(ArchiveError::Corrupt("the final checksum is wrong".into()));
     }
     // Try to read one more byte, to check that the input ends here.
     if input.read_some(&mut [0])? > 0 {
-        return Err(ArchiveError::Damaged("there are more bytes after the final checksum".into()));
+        return Err(ArchiveError::Corrupt("there are more bytes after the final checksum".into()));
     }
     Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
 }
@@ -313,7 +313,7 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
         return Err(ArchiveError::OtherFormat(format));
     }
     if length > MANIFEST_BYTES_MAX {
-        return Err(ArchiveError::Damaged("the manifest is too large".into()));
+        return Err(ArchiveError::Corrupt("the manifest is too large".into()));
     }
     let mut text = Vec::new();
     // `length` may be wrong, so allocate memory only for bytes that exist.
@@ -323,11 +323,11 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     }
     let header = [&MAGIC[..], &format.to_be_bytes(), &length.to_be_bytes(), &text].concat();
     if input.read_u32()? != crc32fast::hash(&header) {
-        return Err(ArchiveError::Damaged("the checksum of the header is wrong".into()));
+        return Err(ArchiveError::Corrupt("the checksum of the header is wrong".into()));
     }
-    let damaged = |error: &dyn std::error::Error| ArchiveError::Damaged(format!("invalid manifest: {error}"));
-    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
-    check_manifest(&manifest.files).map_err(|error| damaged(&error))?;
+    let corrupt = |error: &dyn std::error::Error| ArchiveError::Corrupt(format!("invalid manifest: {error}"));
+    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| corrupt(&error))?;
+    check_manifest(&manifest.files).map_err(|error| corrupt(&error))?;
     Ok(manifest)
 }
 
@@ -358,7 +358,7 @@ fn read_file<S: Sink>(
     if hasher.finalize() == file.crc32 {
         Ok(())
     } else {
-        Err(ArchiveError::Damaged(format!("the checksum of file '{}' is wrong", file.name)))
+        Err(ArchiveError::Corrupt(format!("the checksum of file '{}' is wrong", file.name)))
     }
 }
 

@@ -149,14 +149,14 @@ fn file_names_with_paths_are_neither_written_nor_read() {
     let mut archive = header(&manifest_of(&contents)).unwrap();
     archive.push(b'1');
     let error = read_archive(&archive[..], &mut NullSink).unwrap_err();
-    assert!(matches!(&error, ArchiveError::Damaged(why) if why.ends_with(reason)), "{error}");
+    assert!(matches!(&error, ArchiveError::Corrupt(why) if why.ends_with(reason)), "{error}");
 }
 
 #[test]
 fn a_manifest_above_the_limit_is_rejected_before_it_is_read() {
     for (length, reason) in [
         (MANIFEST_BYTES_MAX, "truncated: the file ends in the header"),
-        (MANIFEST_BYTES_MAX + 1, "damaged: the manifest is too large"),
+        (MANIFEST_BYTES_MAX + 1, "corrupt: the manifest is too large"),
     ] {
         let start = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes()].concat();
         assert_eq!(read_manifest(&start[..]).unwrap_err().to_string(), reason);

@@ -85,7 +85,7 @@ impl DataDir {
     }
 
     /// Locks the data directory of a stopped process like [`Self::open_stopped`], but does not check the marker file,
-    /// which may be damaged.
+    /// which may be corrupt.
     pub fn lock_stopped(path: &Path) -> Result<Self> {
         let shown = path.display();
         let lock = match File::open(path.join(LOCK)) {

@@ -34,9 +34,9 @@ impl SnapshotDir {
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name =
-                entry.file_name().into_string().map_err(|name| damaged(&format!("invalid file name {name:?}")))?;
+                entry.file_name().into_string().map_err(|name| corrupt(&format!("invalid file name {name:?}")))?;
             if !entry.file_type()?.is_file() {
-                return Err(damaged(&format!("{} is not a file", entry.path().display())));
+                return Err(corrupt(&format!("{} is not a file", entry.path().display())));
             }
             let (bytes, crc32) = checksum(&entry.path())?;
             files.push(SnapshotFile { name, bytes, crc32 });
@@ -50,9 +50,9 @@ impl SnapshotDir {
         let found = self.files()?;
         for expected in manifest {
             match found.iter().find(|file| file.name == expected.name) {
-                None => return Err(damaged(&format!("'{}' is missing", expected.name))),
+                None => return Err(corrupt(&format!("'{}' is missing", expected.name))),
                 Some(file) if file != expected => {
-                    return Err(damaged(&format!(
+                    return Err(corrupt(&format!(
                         "'{}' has {} bytes with checksum {:08x}, expected {} bytes with checksum {:08x}",
                         file.name, file.bytes, file.crc32, expected.bytes, expected.crc32
                     )));
@@ -63,7 +63,7 @@ impl SnapshotDir {
         if found.len() == manifest.len() {
             Ok(())
         } else {
-            Err(damaged(&format!("it has {} files, expected {}", found.len(), manifest.len())))
+            Err(corrupt(&format!("it has {} files, expected {}", found.len(), manifest.len())))
         }
     }
 
@@ -79,24 +79,24 @@ impl SnapshotDir {
 /// Checks the file names in a received manifest. Call this before one of them is used as a path.
 pub fn check_manifest(manifest: &[SnapshotFile]) -> io::Result<()> {
     if manifest.len() > SNAPSHOT_FILES_MAX {
-        return Err(damaged(&format!("it has {} files, the maximum is {SNAPSHOT_FILES_MAX}", manifest.len())));
+        return Err(corrupt(&format!("it has {} files, the maximum is {SNAPSHOT_FILES_MAX}", manifest.len())));
     }
     let mut names = BTreeSet::new();
     for SnapshotFile { name, .. } in manifest {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if name.is_empty() || name.len() > 255 || name.starts_with('.') || !name.bytes().all(allowed) {
-            return Err(damaged(&format!("invalid file name {name:?}")));
+            return Err(corrupt(&format!("invalid file name {name:?}")));
         }
         let is_new = names.insert(name);
         if !is_new {
-            return Err(damaged(&format!("duplicate file name '{name}'")));
+            return Err(corrupt(&format!("duplicate file name '{name}'")));
         }
     }
     Ok(())
 }
 
-fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is damaged: {what}"))
+fn corrupt(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot is corrupt: {what}"))
 }
 
 /// The size and the CRC-32 of a file.
@@ -170,11 +170,11 @@ mod tests {
     fn file_names_with_paths_are_rejected() {
         for name in ["", ".", "..", "../x", "/etc/passwd", "a/b", "a\0b", ".hidden", "a\\b"] {
             let file = SnapshotFile { name: name.into(), bytes: 1, crc32: 0 };
-            assert_eq!(manifest_error(&[file]), format!("the snapshot is damaged: invalid file name {name:?}"));
+            assert_eq!(manifest_error(&[file]), format!("the snapshot is corrupt: invalid file name {name:?}"));
         }
         let file = SnapshotFile { name: "a".into(), bytes: 1, crc32: 0 };
         check_manifest(std::slice::from_ref(&file)).unwrap();
-        assert_eq!(manifest_error(&[file.clone(), file]), "the snapshot is damaged: duplicate file name 'a'");
+        assert_eq!(manifest_error(&[file.clone(), file]), "the snapshot is corrupt: duplicate file name 'a'");
     }
 
     #[test]

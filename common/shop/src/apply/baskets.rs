@@ -242,7 +242,7 @@ impl<S: Store> Applier<'_, S> {
             && let Some(id) = self.state.holds.next_expired(now)
         {
             let basket = self.row(&rows::numbered(BASKET, id))?;
-            let mut basket = basket.ok_or_else(|| S::Error::damaged(format!("the hold {id} has no basket")))?;
+            let mut basket = basket.ok_or_else(|| S::Error::corrupt(format!("the hold {id} has no basket")))?;
             self.release(None, &mut basket, BasketState::Expired)?;
             lines += basket.lines.len();
         }

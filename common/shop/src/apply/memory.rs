@@ -23,7 +23,7 @@ pub struct MemoryShop {
 
 impl MemoryShop {
     /// Applies a command as the next log entry. Returns one decision for each of its operations.
-    pub fn apply(&mut self, command: &Command) -> Result<Vec<Decision>, Damaged> {
+    pub fn apply(&mut self, command: &Command) -> Result<Vec<Decision>, Corrupt> {
         self.applied += 1;
         let mut applier = Applier::new(&mut self.state, &self.store);
         let decisions = applier.apply(self.applied, command)?.decisions;
@@ -49,34 +49,34 @@ pub struct MemoryStore {
 }
 
 impl Store for MemoryStore {
-    type Error = Damaged;
+    type Error = Corrupt;
 
-    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Damaged> {
+    fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Corrupt> {
         Ok(keys.iter().map(|key| self.outcomes.get(key).cloned()).collect())
     }
 
-    fn order(&self, number: u64) -> Result<Option<Order>, Damaged> {
+    fn order(&self, number: u64) -> Result<Option<Order>, Corrupt> {
         decoded(self.orders.get(&number))
     }
 
-    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Damaged> {
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Corrupt> {
         decoded(self.rows.get(key))
     }
 }
 
 /// Decodes a record that a lookup has found. Returns `None` if the lookup has found nothing.
-fn decoded<T: DeserializeOwned>(record: Option<&Vec<u8>>) -> Result<Option<T>, Damaged> {
+fn decoded<T: DeserializeOwned>(record: Option<&Vec<u8>>) -> Result<Option<T>, Corrupt> {
     let value = record.map(|record| codec::decode(record)).transpose();
-    value.map_err(|error: DecodeError| Damaged(error.to_string()))
+    value.map_err(|error: DecodeError| Corrupt(error.to_string()))
 }
 
 /// A record was read as the wrong type, or the state was changed without applying a command.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Damaged(String);
+pub struct Corrupt(String);
 
-impl StoreError for Damaged {
-    fn damaged(message: String) -> Self {
+impl StoreError for Corrupt {
+    fn corrupt(message: String) -> Self {
         Self(message)
     }
 }

@@ -99,7 +99,7 @@ impl<E: StoreError> From<E> for Failure<E> {
 /// Why a [`Store`] cannot be read.
 pub trait StoreError: fmt::Debug {
     /// The error for records that contradict each other.
-    fn damaged(message: String) -> Self;
+    fn corrupt(message: String) -> Self;
 }
 
 /// Finds what earlier entries have stored. Everything else that apply needs is in [`AppliedState`].

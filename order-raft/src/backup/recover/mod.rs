@@ -1,7 +1,7 @@
 //! Creates a new cluster from the data directories of stopped replicas, without changing them.
 //!
 //! A recovery does what an election would do. Every state holds only committed entries, so it starts from the newest
-//! state that can be read, and fills damaged places from the other states. The later entries come from the newest log,
+//! state that can be read, and fills corrupt places from the other states. The later entries come from the newest log,
 //! compared by term and then by index (Raft, section 5.4.1). All of them are applied, even those that are not known to
 //! be committed: a replica learns only later that an entry was committed and acknowledged.
 
@@ -48,14 +48,14 @@ struct StoppedReplica {
     cluster_id: Option<String>,
     id: Option<RaftId>,
     log: Option<SalvagedLog>,
-    /// The damage because of which the log may lack entries that this replica acknowledged, if any. What is left of the
+    /// The corruption because of which the log may lack entries that this replica acknowledged, if any. What is left of the
     /// log is still used. But the replica does not count towards the majority that proves that nothing is missing.
-    damage: Option<String>,
+    corruption: Option<String>,
 }
 
 impl StoppedReplica {
     /// Locks the data directory `path`, and reads whose it is and what is left of its log. Fails if `path` is not a
-    /// replica's data directory of this format, or if it is in use. Damage is only noted in the field `damage`.
+    /// replica's data directory of this format, or if it is in use. Corruption is only noted in the field `corruption`.
     fn open(path: &Path) -> Result<Self> {
         // The marker holds no data, so its loss must not keep a log from being read.
         let has_lost_marker = path.join(LOG_DIRECTORY).is_dir() && !has_marker(path, DATA_KIND);
@@ -65,7 +65,7 @@ impl StoppedReplica {
             DataDir::open_stopped(path, DATA_KIND, DATA_FORMAT)?
         };
         let log = SalvagedLog::open(&path.join(LOG_DIRECTORY));
-        let damage = damage_of(path, &log);
+        let corruption = corruption_of(path, &log);
         let log = log.ok();
         // The log and the identity file both name the replica. Prefer the log, because it says whose acknowledgements
         // it holds.
@@ -74,7 +74,7 @@ impl StoppedReplica {
             (None, Some(identity)) => (identity.cluster_id.clone(), Some(identity.raft_id())),
             (None, None) => (None, None),
         };
-        Ok(Self { dir, cluster_id, id, log, damage })
+        Ok(Self { dir, cluster_id, id, log, corruption })
     }
 
     /// The last readable entry of this replica's log, or else the last purged one; `None` if neither is known.
@@ -88,14 +88,14 @@ impl StoppedReplica {
             directory: self.dir.path().display().to_string(),
             replica: self.id.map(|id| id.replica),
             log_end: self.log_end().map(position),
-            damage: self.damage.clone(),
+            corruption: self.corruption.clone(),
         }
     }
 }
 
 /// Returns why the log in the data directory `data` may be incomplete, or `None` if it is intact. `log` is the result
 /// of opening it.
-fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
+fn corruption_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
         Err(_) if !data.join(LOG_DIRECTORY).exists() => Some("it has no Raft log".into()),
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
@@ -150,8 +150,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let db = state.flush_db()?;
     let LastApplied { last_applied, membership } = db.position()?;
     if last_applied.is_none() {
-        let damage = sources.iter().filter_map(|source| source.damage.clone());
-        let reasons: String = damage.chain(skipped).map(|reason| reason + "; ").collect();
+        let corruption = sources.iter().filter_map(|source| source.corruption.clone());
+        let reasons: String = corruption.chain(skipped).map(|reason| reason + "; ").collect();
         bail!(
             "nothing to recover: found neither an intact state nor the beginning of the log; {reasons}add the \
              directory of another replica, or restore a backup"
@@ -164,7 +164,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
 
     let (has_majority, unread_voters) = count_voters(&sources, &membership);
     let mut newest = logs.iter().filter_map(|log| log.end).chain(committed).max();
-    // What a damaged log has lost may have been acknowledged, unless an intact majority lacks it too.
+    // What a corrupt log has lost may have been acknowledged, unless an intact majority lacks it too.
     if !has_majority {
         newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_DIRECTORY))).max());
     }
@@ -197,7 +197,7 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     Ok(Some(cluster))
 }
 
-/// Returns a hint for each directory `damaged-N` inside the `named` directories that the operator has not named too. Such
+/// Returns a hint for each directory `corrupt-N` inside the `named` directories that the operator has not named too. Such
 /// directories are read only on request, because they may hold wrong orders.
 fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
@@ -300,7 +300,7 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
             // This log has purged the entry, or ends before it.
             Ok(None) => {}
             Err(error) => {
-                // All entries in a damaged block have the same error.
+                // All entries in a corrupt block have the same error.
                 let text = error.to_string();
                 if !skipped.contains(&text) {
                     skipped.push(text);
@@ -317,7 +317,7 @@ fn count_voters(sources: &[StoppedReplica], membership: &StoredMembership) -> (b
     // Count Raft ids, so that two copies of one directory count once, and the old directory of a replaced replica does
     // not count.
     let intact: BTreeSet<RaftId> =
-        sources.iter().filter(|source| source.damage.is_none()).filter_map(|source| source.id).collect();
+        sources.iter().filter(|source| source.corruption.is_none()).filter_map(|source| source.id).collect();
     let unread = membership.voter_ids().filter(|id| !intact.contains(id)).map(|id| id.replica);
     (is_quorum(membership, &intact), unread.collect())
 }

@@ -74,7 +74,7 @@ impl Disks {
         self.write("old", RaftId::initial(id), log, None)
     }
 
-    /// A replica whose state and checkpoint end at `purged`, and whose log begins after it.
+    /// A replica whose state and checkpoint end at `purged`, and whose log starts after it.
     fn purged(&self, id: u64, log: &Log, purged: usize) -> PathBuf {
         self.write("old", RaftId::initial(id), log, Some(purged))
     }
@@ -139,7 +139,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
 }
 
 /// Flips a bit of `text` in every file that contains it.
-fn damage(directory: &Path, text: &str) {
+fn corrupt(directory: &Path, text: &str) {
     let mut found = 0;
     for (path, (mut bytes, ..)) in files(directory) {
         if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
@@ -194,16 +194,16 @@ fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
 }
 
 #[test]
-fn files_that_were_set_aside_are_mentioned_and_count_as_damaged() {
+fn files_that_were_set_aside_are_mentioned_and_count_as_corrupt() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 2);
     let joining = disks.path("joining");
-    let aside = disks.path("joining/damaged-2");
+    let aside = disks.path("joining/corrupt-2");
     drop(DataDir::open(&joining, DATA_KIND, DATA_FORMAT).unwrap());
     fs::rename(disks.replica(1, &log), &aside).unwrap();
-    fs::write(aside.join("DAMAGED"), "an old copy").unwrap();
+    fs::write(aside.join("CORRUPT"), "an old copy").unwrap();
     fs::remove_file(aside.join("LOCK")).unwrap();
-    disks.refuses(&[&joining], "damaged-2 holds earlier files");
+    disks.refuses(&[&joining], "corrupt-2 holds earlier files");
     assert!(!disks.recovers(&[&joining, &aside, &disks.replica(2, &Log::new())], &log).complete);
 }
 
@@ -228,7 +228,7 @@ fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
     fs::write(newest.join("state/generation-1/CURRENT"), "nonsense").unwrap();
     assert_eq!(disks.recovers(&[&newest], &log).skipped.len(), 1);
 
-    damage(&newest.join("snapshots"), "key-1-2");
+    corrupt(&newest.join("snapshots"), "key-1-2");
     disks.refuses(&[&newest], "nothing to recover");
     assert!(disks.recovers(&[&newest, &disks.replica(2, &early.buys(1, 9))], &log).complete);
 
@@ -237,7 +237,7 @@ fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
 }
 
 #[test]
-fn states_that_are_damaged_in_different_places_give_all_orders_together() {
+fn states_that_are_corrupt_in_different_places_give_all_orders_together() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 1_500);
     for ends in [[1_400, 1_400, 1_400], [1_300, 1_400, 1_500]] {
@@ -260,26 +260,26 @@ fn states_that_are_damaged_in_different_places_give_all_orders_together() {
 }
 
 #[test]
-fn a_damaged_log_is_used_up_to_the_damage() {
+fn a_corrupt_log_is_used_up_to_the_corruption() {
     let disks = Disks::new();
     let readable = Log::new().buys(1, 4);
-    let damaged = disks.replica(1, &readable.buys(1, 3));
-    damage(&damaged, "key-1-6");
-    let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &damaged], &readable);
-    assert!(!recovered.complete && recovered.sources[0].damage.is_some(), "{recovered:?}");
+    let broken = disks.replica(1, &readable.buys(1, 3));
+    corrupt(&broken, "key-1-6");
+    let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &broken], &readable);
+    assert!(!recovered.complete && recovered.sources[0].corruption.is_some(), "{recovered:?}");
     assert_eq!(recovered.lost_through, Some(position(log_id(1, 8))), "the sync mark knows the real end");
 }
 
 #[test]
-fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
+fn no_corruption_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 8);
-    // The damaged replica has the newer state, so that it is tried first.
-    let damaged = disks.purged(1, &log, 6);
+    // The corrupt replica has the newer state, so that it is tried first.
+    let corrupt = disks.purged(1, &log, 6);
     let intact = disks.purged(2, &log, 3);
     // Opening the log again moves its entries from the write-ahead log to tables.
-    drop(LogStore::open(&damaged.join(LOG_DIRECTORY), |_| {}).unwrap());
-    fs::remove_dir_all(damaged.join("snapshots")).unwrap();
+    drop(LogStore::open(&corrupt.join(LOG_DIRECTORY), |_| {}).unwrap());
+    fs::remove_dir_all(corrupt.join("snapshots")).unwrap();
     // Creating databases takes most of the time. So the expected rows are computed once, and the new cluster has one replica.
     disks.recovers(&[&intact], &log);
     let new_rows =
@@ -287,7 +287,7 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     let expected = new_rows();
     let mut config = config();
     config.replicas.retain(|replica| replica.id == 1);
-    for (path, (bytes, ..)) in files(&damaged) {
+    for (path, (bytes, ..)) in files(&corrupt) {
         // RocksDB only writes these, and each recovery takes many fsyncs.
         if ["LOG", "OPTIONS"].iter().any(|name| path.file_name().unwrap().to_string_lossy().starts_with(name))
             || bytes.is_empty()
@@ -300,7 +300,7 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
             println!("{}: {:?} of {} bytes", path.display(), content.map(<[u8]>::len), bytes.len());
             content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
             fs::remove_dir_all(disks.path("new")).unwrap();
-            let recovered = recover(&[damaged.clone(), intact.clone()], &disks.path("new"), &config).unwrap();
+            let recovered = recover(&[corrupt.clone(), intact.clone()], &disks.path("new"), &config).unwrap();
             assert!(new_rows() == expected, "{recovered:?}");
         }
         fs::write(path, bytes).unwrap();

@@ -185,7 +185,7 @@ async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
 
 /// The replica gives up its files after the reply, and a deposed leader may lack entries that are in them.
 #[tokio::test]
-async fn a_damaged_replica_is_readmitted_only_after_a_majority_has_confirmed_the_leader() {
+async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the_leader() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
     cluster.followers[1..].iter().for_each(|follower| follower.answer(Answers::Nothing));

@@ -79,11 +79,11 @@ impl Database {
         Self::open_read_only_with(path, recovery_mode(path))
     }
 
-    /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
+    /// Like [`Self::open_read_only`]; `mode` says which corruption of the write-ahead log is accepted.
     pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
         // Check for the directory first, because RocksDB would create a missing one even when it opens read-only.
         if !path.try_exists()? {
-            return Err(damaged(path, "the directory is missing").into());
+            return Err(corrupt(path, "the directory is missing").into());
         }
         let mut options = database_options();
         options.set_wal_recovery_mode(mode);
@@ -118,7 +118,7 @@ impl Database {
         value.len()
     }
 
-    /// Stores bytes in place of an entry, to simulate damage.
+    /// Stores bytes in place of an entry, to simulate corruption.
     #[cfg(test)]
     pub(super) fn put_raw(&self, index: u64, bytes: &[u8]) {
         self.db.put_cf(self.log(), log_key(index), bytes).expect("a test can write");
@@ -184,7 +184,7 @@ impl Database {
         bytes.map(|bytes| decode_meta(&self.path, key, &bytes)).transpose()
     }
 
-    /// Reads one entry. Unlike a scan, this can read entries after a damaged one.
+    /// Reads one entry. Unlike a scan, this can read entries after a corrupt one.
     pub(super) fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
         let key = log_key(index);
         let bytes = self.db.get_pinned_cf(self.log(), key).map_err(|error| self.read_error(&error))?;
@@ -205,10 +205,10 @@ impl Database {
         Ok(end(IteratorMode::Start)?.zip(end(IteratorMode::End)?))
     }
 
-    /// Decodes the log index in a key. A key of the wrong length counts as damage.
+    /// Decodes the log index in a key. A key of the wrong length counts as corruption.
     fn index(&self, key: &[u8]) -> io::Result<u64> {
         index_of(key)
-            .ok_or_else(|| damaged(&self.path, &format!("an entry's key has {} bytes instead of 8", key.len())))
+            .ok_or_else(|| corrupt(&self.path, &format!("an entry's key has {} bytes instead of 8", key.len())))
     }
 
     /// The first entry at or after `start`.
@@ -270,7 +270,7 @@ pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<
     if entry.log_id.index == index {
         Ok(entry)
     } else {
-        Err(damaged(path, &format!("entry {} is stored under index {index}", entry.log_id.index)))
+        Err(corrupt(path, &format!("entry {} is stored under index {index}", entry.log_id.index)))
     }
 }
 
@@ -300,8 +300,8 @@ fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
 }
 
 /// The error for a log whose records contradict each other.
-pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
-    Fault::damaged(format_args!("the Raft log in {} is damaged: {what}", path.display())).into()
+pub(super) fn corrupt(path: &Path, what: &str) -> io::Error {
+    Fault::corrupt(format_args!("the Raft log in {} is corrupt: {what}", path.display())).into()
 }
 
 /// Chooses how RocksDB treats unreadable records in its write-ahead log when it opens the database at `path`.
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_a_damaged_entry_names_the_log_and_the_index() {
+    fn the_error_for_a_corrupt_entry_names_the_log_and_the_index() {
         let mut bytes = codec::encode(&normal(3, 7, 100).to_format());
         bytes.truncate(20);
         let error = decode_entry(path(), 7, &bytes).unwrap_err();

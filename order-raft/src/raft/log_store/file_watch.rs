@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use super::database::{Database, damaged};
+use super::database::{Database, corrupt};
 use crate::raft::fault::Fault;
 
 /// Watches the write-ahead files of the log's database.
@@ -43,7 +43,7 @@ impl FileWatch {
         // Every RocksDB database has a file `CURRENT`. Only `Ok(false)` proves that the file is gone; an error, such as
         // too many open files, does not.
         if matches!(self.path.join("CURRENT").try_exists(), Ok(false)) {
-            return Err(damaged(&self.path, "its files were deleted while it was in use").into());
+            return Err(corrupt(&self.path, "its files were deleted while it was in use").into());
         }
         let Some(found) = write_ahead_files(&self.path) else { return Ok(()) };
         let newest = self.needed.last().copied().unwrap_or(0);
@@ -107,6 +107,6 @@ mod tests {
         // Closing the database could write what it has in memory, so read the files while it is open.
         assert_eq!(Database::open_read_only(&path).unwrap().entries(0, 9).count(), 4);
         fs::remove_file(path.join("CURRENT")).unwrap();
-        assert_eq!(watch.check(), Err(damaged(&path, "its files were deleted while it was in use").into()));
+        assert_eq!(watch.check(), Err(corrupt(&path, "its files were deleted while it was in use").into()));
     }
 }

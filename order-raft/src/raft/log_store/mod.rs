@@ -39,7 +39,7 @@ use tokio::sync::{Notify, oneshot};
 
 pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
-    database::{COMMITTED, Database, HAS_SYNC_MARK, LogBatch, OWNER, PURGED, VOTE, damaged},
+    database::{COMMITTED, Database, HAS_SYNC_MARK, LogBatch, OWNER, PURGED, VOTE, corrupt},
     file_watch::FileWatch,
     flusher::{Fatal, Flusher},
     recent::RecentEntries,
@@ -155,8 +155,8 @@ impl LogStore {
         sync: impl Fn(&Database) -> Result<(), Fault> + Send + 'static,
     ) -> anyhow::Result<Self> {
         if SyncMark::read(path)?.is_some() {
-            // Check the log read-only first: opening a damaged log for writing would delete everything after the
-            // damage.
+            // Check the log read-only first: opening a corrupt log for writing would delete everything after the
+            // corruption.
             check_complete(&Database::open_read_only(path)?)?;
         }
         let db = Arc::new(Database::open(path)?);
@@ -216,7 +216,7 @@ impl LogStore {
     }
 
     /// Durably lowers the sync mark to `last`, if it is beyond that. Call this before a write that shortens the log;
-    /// otherwise a crash after the write would leave a log that ends before its mark, which looks like damage.
+    /// otherwise a crash after the write would leave a log that ends before its mark, which looks like corruption.
     async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
         let mark = self.state.lock().mark;
         let lowered = SyncMark { last, ..mark };
@@ -360,9 +360,9 @@ impl LogStore {
         Ok(found)
     }
 
-    /// The error for an entry that lies within the log's bounds but is not in the database, which means damage.
+    /// The error for an entry that lies within the log's bounds but is not in the database, which means corruption.
     fn missing(&self, index: u64) -> io::Error {
-        damaged(self.db.path(), &format!("entry {index} is missing"))
+        corrupt(self.db.path(), &format!("entry {index} is missing"))
     }
 
     /// Deletes the files of the entries up to the index `last`, once their purge is durable. If the files were deleted
@@ -388,7 +388,7 @@ fn find_bounds(db: &Database) -> io::Result<LogBounds> {
     if let Some(first) = first
         && first != start
     {
-        return Err(damaged(db.path(), &format!("it begins with entry {first} instead of {start}")));
+        return Err(corrupt(db.path(), &format!("it begins with entry {first} instead of {start}")));
     }
     let last = db.last_entry(start)?.map(|entry| entry.log_id);
     Ok(LogBounds { first, last, purged })
@@ -406,7 +406,7 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
         None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
     };
     match missing {
-        Some(what) => Err(damaged(db.path(), &what)),
+        Some(what) => Err(corrupt(db.path(), &what)),
         None => Ok(found),
     }
 }

@@ -17,7 +17,7 @@ pub(crate) fn synced_end(path: &Path) -> Option<LogId> {
     SyncMark::read(path).ok()??.last
 }
 
-/// The log of a stopped replica, opened read-only so that as much as possible can be read despite damage.
+/// The log of a stopped replica, opened read-only so that as much as possible can be read despite corruption.
 pub(crate) struct SalvagedLog {
     db: Database,
     purged: Option<LogId>,
@@ -26,7 +26,7 @@ pub(crate) struct SalvagedLog {
     pub committed: Option<LogId>,
     /// The last entry that can be read, or else the last purged one.
     pub end: Option<LogId>,
-    /// The damage that was found, if any. The log may then have had more entries after `end`.
+    /// The corruption that was found, if any. The log may then have had more entries after `end`.
     pub error: Option<anyhow::Error>,
 }
 
@@ -35,7 +35,7 @@ impl SalvagedLog {
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let (db, mut error) = match Database::open_read_only(path) {
             Ok(db) => (db, None),
-            // This mode stops at the first damaged write, and so shows the log as it was at an earlier time.
+            // This mode stops at the first corrupt write, and so shows the log as it was at an earlier time.
             Err(error) => (Database::open_read_only_with(path, DBRecoveryMode::PointInTime)?, Some(error)),
         };
         let meta = || -> io::Result<(Option<LogOwner>, Option<LogId>, Option<LogId>)> {
@@ -50,7 +50,7 @@ impl SalvagedLog {
         let start = purged.map_or(0, |id| id.index + 1);
         let last = db.last_entry(start).unwrap_or_else(|unreadable| {
             error.get_or_insert(unreadable.into());
-            // The end cannot be read. Read entry by entry, past damaged ones, until the first that does not exist.
+            // The end cannot be read. Read entry by entry, past corrupt ones, until the first that does not exist.
             (start..).map_while(|index| db.entry(index).transpose()).flatten().last()
         });
         // A log that reads without errors can still have lost its end. Only the sync mark shows that.

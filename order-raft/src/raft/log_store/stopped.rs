@@ -51,7 +51,7 @@ pub fn read(
         purged: purged.map(position),
         applied: applied.map(position),
         entries: indexes.map(|index| stopped_entry(index, db.entry(index), committed)).collect(),
-        damage: check_complete(&db).err().map(|error| error.to_string()),
+        corruption: check_complete(&db).err().map(|error| error.to_string()),
     })
 }
 
@@ -64,7 +64,7 @@ fn shown(start: u64, last: u64, after: Option<u64>, limit: u64) -> std::ops::Ran
     from..end
 }
 
-/// Converts the result of reading the entry at `index` for display. A missing or damaged entry is shown as unreadable.
+/// Converts the result of reading the entry at `index` for display. A missing or corrupt entry is shown as unreadable.
 fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>, committed: Option<LogId>) -> StoppedEntry {
     let unreadable = |error: String| StoppedEntry::Unreadable { index, error };
     match entry {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_missing_entries_do_not_hide_later_ones() {
+    fn corrupt_and_missing_entries_do_not_hide_later_ones() {
         let directory = replica();
         let db = Database::open(&directory.path().join(LOG_DIRECTORY)).unwrap();
         let mut changes = LogBatch::default();

@@ -1,7 +1,7 @@
 //! The sync mark: a small file beside the log that records how far the log was synced.
 //!
 //! A log that ends in an unreadable record looks the same in two cases. After a power failure, the record was never
-//! acknowledged and can be dropped. After damage, it may have been acknowledged, and the replica must not vote. Only
+//! acknowledged and can be dropped. After corruption, it may have been acknowledged, and the replica must not vote. Only
 //! information outside the log tells them apart ("Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
 //!
 //! The mark is written after each sync of the log and before the acknowledgement. So it is never ahead of an intact
@@ -26,7 +26,7 @@ use bazaar_shop::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{database::damaged, file_watch::FileWatch, flusher::Fatal};
+use super::{database::corrupt, file_watch::FileWatch, flusher::Fatal};
 use crate::raft::{fault::Fault, formats, types::LogId};
 
 /// The name of the file in the data directory.
@@ -56,7 +56,7 @@ impl SyncMark {
         match fs::read(&path) {
             Ok(bytes) => match Self::decode(&bytes) {
                 Some(mark) => Ok(Some(mark)),
-                None => Err(damaged(log, &format!("{} has a wrong checksum", path.display()))),
+                None => Err(corrupt(log, &format!("{} has a wrong checksum", path.display()))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", path.display()))),
@@ -94,7 +94,7 @@ impl SyncMark {
         bytes
     }
 
-    /// The reverse of [`Self::encode`]; `None` if the bytes are damaged.
+    /// The reverse of [`Self::encode`]; `None` if the bytes are corrupt.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (length, record) = bytes.get(CHECKSUM_BYTES..)?.split_first()?;
         let mark: Self = codec::decode(record.get(..usize::from(*length))?).ok()?;
@@ -156,7 +156,7 @@ impl SyncMarkFile {
         let before = std::mem::replace(&mut *written, mark);
         drop(written);
         // A lower mark announces a truncation, so it must be durable first. If only the truncation survived a power
-        // failure, the log would end before its mark and look damaged.
+        // failure, the log would end before its mark and look corrupt.
         if is_last || before.missing_from(&mark).is_some() {
             self.shared.file.sync_data()?;
         }

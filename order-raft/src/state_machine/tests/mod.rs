@@ -94,7 +94,7 @@ pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
 }
 
 /// Adds rows for four steps of a scrub to the end of `family`, and flips a bit on the disk in the last of these steps.
-pub(crate) fn add_rows_with_late_damage(state: &ReplicatedState, family: &str) {
+pub(crate) fn add_rows_with_late_corruption(state: &ReplicatedState, family: &str) {
     use std::os::unix::fs::FileExt;
 
     let db = state.flush_db().unwrap();
@@ -341,7 +341,7 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
 }
 
 #[test]
-fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_damaged() {
+fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_corrupt() {
     let (directory, state) = open();
     apply(&state, 1, &listed());
     state.inner.write().state.version = version::NEWEST + 1;

@@ -1,4 +1,4 @@
-//! Tests of the state on disk: snapshots, checkpoints, crashes and damage.
+//! Tests of the state on disk: snapshots, checkpoints, crashes and corruption.
 
 use super::*;
 
@@ -127,8 +127,8 @@ fn nothing_can_be_read_after_a_failed_apply() {
     let (_directory, state) = open();
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
-    let damaged = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
-    let fault = state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(damaged) }]).unwrap_err();
+    let corrupt = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
+    let fault = state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(corrupt) }]).unwrap_err();
     assert_fault(&fault, FaultKind::Incompatible, "cannot apply log entry 3");
     assert_eq!(state.read(&Query::Order(OrderByNumber(1))).unwrap_err(), fault);
     assert_eq!(state.flush_db().unwrap_err(), fault);
@@ -154,8 +154,8 @@ fn a_backup_that_misses_a_file_starts_a_repair() {
     let generation = state.generations.current().unwrap();
     std::fs::remove_file(generation.join(std::fs::read_to_string(generation.join("CURRENT")).unwrap().trim())).unwrap();
     let fault = Fault::within(&state.temporary_checkpoint().unwrap_err()).unwrap();
-    assert_fault(&fault, FaultKind::Damaged, "MANIFEST");
-    assert_eq!(state.old_damage(), Some(fault));
+    assert_fault(&fault, FaultKind::Corrupt, "MANIFEST");
+    assert_eq!(state.old_corruption(), Some(fault));
 }
 
 /// The old state is the only one that a restart finds until the file `CURRENT` names the new one.
@@ -215,7 +215,7 @@ fn a_snapshot_with_an_unexpected_position_is_rejected() {
 }
 
 #[test]
-fn verify_detects_a_damaged_checkpoint() {
+fn verify_detects_a_corrupt_checkpoint() {
     let (_directory, state) = open();
     apply(&state, 1, &listed());
     for index in 2..600 {
@@ -232,11 +232,11 @@ fn verify_detects_a_damaged_checkpoint() {
     let among_the_rows = bytes.len() / 4;
     bytes[among_the_rows] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
-    let damage = StateDb::verify(&path).unwrap_err();
-    assert!(damage.message.contains("is damaged") && damage.is_untrusted(), "{damage}");
+    let corruption = StateDb::verify(&path).unwrap_err();
+    assert!(corruption.message.contains("is corrupt") && corruption.is_untrusted(), "{corruption}");
     // The state shares that file, so a new checkpoint would be no better.
-    assert_eq!(state.check_checkpoint(&path).unwrap_err(), damage);
-    assert_eq!((state.old_damage(), state.fault(), path.exists()), (Some(damage), None, true));
+    assert_eq!(state.check_checkpoint(&path).unwrap_err(), corruption);
+    assert_eq!((state.old_corruption(), state.fault(), path.exists()), (Some(corruption), None, true));
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -277,7 +277,7 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
 }
 
 #[test]
-fn a_damaged_file_current_does_not_delete_the_state() {
+fn a_corrupt_file_current_does_not_delete_the_state() {
     let (directory, state) = open();
     apply(&state, 1, &listed());
     drop(state);
@@ -302,7 +302,7 @@ fn failed_returns_the_first_fault_of_the_database() {
         let failed = state.failed();
         tokio::pin!(failed);
         assert!(futures::poll!(failed.as_mut()).is_pending());
-        state.faults.send_replace(Some(Fault::damaged("first")));
+        state.faults.send_replace(Some(Fault::corrupt("first")));
         assert_eq!(failed.await.message, "first");
     });
 }
@@ -343,13 +343,13 @@ fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
     fs::remove_file(checkpoint.join("CURRENT")).unwrap();
-    assert_fault(&StateDb::verify(&checkpoint).unwrap_err(), FaultKind::Damaged, "CURRENT");
+    assert_fault(&StateDb::verify(&checkpoint).unwrap_err(), FaultKind::Corrupt, "CURRENT");
     drop(state);
     assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
 
 #[test]
-fn a_checkpoint_that_is_damaged_or_lost_is_replaced_without_a_repair() {
+fn a_checkpoint_that_is_corrupt_or_lost_is_replaced_without_a_repair() {
     let (_directory, state) = open();
     apply(&state, 1, &listed());
     let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
@@ -359,8 +359,8 @@ fn a_checkpoint_that_is_damaged_or_lost_is_replaced_without_a_repair() {
         (checkpoint.parent().unwrap(), "was deleted"),
     ] {
         fs::remove_file(lost).or_else(|_| fs::remove_dir_all(lost)).unwrap();
-        assert_fault(&state.check_checkpoint(&checkpoint).unwrap_err(), FaultKind::Damaged, reason);
+        assert_fault(&state.check_checkpoint(&checkpoint).unwrap_err(), FaultKind::Corrupt, reason);
         state.check_checkpoint(&checkpoint).unwrap();
-        assert_eq!((state.old_damage(), state.fault()), (None, None));
+        assert_eq!((state.old_corruption(), state.fault()), (None, None));
     }
 }

@@ -156,7 +156,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         time: Timestamp::from_millis(1_772_357_400_123),
         program_version: 1,
         summary: Default::default(),
-        is_damaged: false,
+        is_corrupt: false,
         room: Default::default(),
         quorum_round_trip: Some(Duration::from_millis(1)),
         sync_time: Duration::from_millis(2),

@@ -1,4 +1,4 @@
-//! Disks that are full, slow or failing, power failures, and damaged, old or deleted data.
+//! Disks that are full, slow or failing, power failures, and corrupt, old or deleted data.
 
 use std::{
     fs::{self, File},
@@ -163,11 +163,11 @@ impl Chaos {
         let after = if self.becomes_ready(name).await? {
             self.check_repair(id).await?
         } else {
-            // The only damage that needs an operator: it can look like the data of another version.
+            // The only corruption that needs an operator: it can look like the data of another version.
             ensure!(file.ends_with("BAZAAR"), Check::Exits.failed(format!("{name} did not repair {}", file.display())));
             "the replica refused to start"
         };
-        // Damage to a file that is not in use may be left, and the next fault must not add to it.
+        // Corruption to a file that is not in use may be left, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
         Ok(format!("bit {bit} of byte {place} of {file}: {after}"))
@@ -180,7 +180,7 @@ impl Chaos {
         self.check_recovery_time().await?;
         self.check_spare().await?;
         self.wait_started().await?;
-        let copy = self.cluster.data(Name::Replica(id)).join("damaged-1");
+        let copy = self.cluster.data(Name::Replica(id)).join("corrupt-1");
         if !copy.exists() {
             return Ok("needed no repair");
         }

@@ -52,7 +52,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a replica has read all its files without finding damage. It may be repaired on the way.
+    /// Waits until a replica has read all its files without finding corruption. It may be repaired on the way.
     pub async fn wait_scrubbed(&self, id: u64) -> Result<()> {
         wait_until(format!("replica {id} has checked its files"), || async {
             self.process(Name::Replica(id)).ok()?.output().contains("their checksums are correct").then_some(())

@@ -23,7 +23,7 @@ const HARMLESS: [Fault; 3] = [Fault::Backup, Fault::ClockDrift, Fault::ClockJump
 /// A client that gives up sooner cannot expect a response.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
-/// Returns only if a replica finds damage in a part of its files that no fault has harmed.
+/// Returns only if a replica finds corruption in a part of its files that no fault has harmed.
 pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
     loop {
         for node in faults.cluster.replicas.iter().chain([&faults.cluster.spare]) {
@@ -36,13 +36,13 @@ pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
 fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
     let harm = faults.harm.borrow();
     for entry in fs::read_dir(node.data()).into_iter().flatten() {
-        // A repair moves the damaged part into a directory, and the file with the reason last.
+        // A repair moves the corrupt part into a directory, and the file with the reason last.
         let directory = entry?.path();
-        let Ok(reason) = fs::read_to_string(directory.join("DAMAGED")) else { continue };
+        let Ok(reason) = fs::read_to_string(directory.join("CORRUPT")) else { continue };
         let is_of_log = directory.join("raft").exists();
         // Without its log or its identity, a replica may be unable to use its state too.
         let is_explained = harm.logs.contains(&node) || (!is_of_log && harm.states.contains(&node));
-        ensure!(is_explained, "{node} has repaired damage that no fault explains: {}", reason.trim_end());
+        ensure!(is_explained, "{node} has repaired corruption that no fault explains: {}", reason.trim_end());
     }
     Ok(())
 }

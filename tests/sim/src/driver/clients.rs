@@ -337,7 +337,7 @@ impl<'a> Clients<'a> {
         let number = self.recent(self.last_order.get(), 3);
         match self.dice.random(0..4) {
             0 => format!("/orders?after={}&limit=10", number - 1),
-            // Old orders are in files, which may be damaged.
+            // Old orders are in files, which may be corrupt.
             1 => format!("/orders/{}", self.dice.random(1..=number)),
             2 => format!("/orders/by-key/{}", Self::key(self.recent(self.keys.get(), 5))),
             _ => format!("/orders/{number}"),

@@ -243,7 +243,7 @@ impl<'a> Cluster<'a> {
             variables,
             output: format!("{node}.log").into(),
             // A replica writes one of these before it restarts for a repair, whose cause is checked in `causes`.
-            restart_reasons: ["DAMAGED", "DAMAGED_STATE"].map(|file| node.data().join(file)).into(),
+            restart_reasons: ["CORRUPT", "CORRUPT_STATE"].map(|file| node.data().join(file)).into(),
         })
     }
 

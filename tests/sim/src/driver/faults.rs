@@ -17,7 +17,7 @@ use super::{
     Context,
     clients::Clients,
     cluster::{Cluster, FRONTENDS, Node},
-    damage::Harm,
+    corruption::Harm,
     dice::Dice,
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
@@ -56,10 +56,10 @@ pub enum Fault {
     FullDisk,
     /// Syncs fail.
     FailingSync,
-    /// A file of a replica's state is damaged or deleted.
-    DamagedState,
-    /// A file of a replica's log or identity is damaged or deleted.
-    DamagedLog,
+    /// A file of a replica's state is corrupt or deleted.
+    CorruptState,
+    /// A file of a replica's log or identity is corrupt or deleted.
+    CorruptLog,
     /// A replica's snapshots are deleted.
     LostSnapshot,
     /// The write-ahead files of all replicas are deleted while they run.
@@ -248,7 +248,7 @@ impl Injection<'_> {
             Fault::SlowDisk => self.slow_disks().await,
             Fault::LowDisk => self.fill_disks().await,
             Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
-            Fault::DamagedState | Fault::DamagedLog | Fault::LostSnapshot => self.damage(fault).await,
+            Fault::CorruptState | Fault::CorruptLog | Fault::LostSnapshot => self.corrupt(fault).await,
             Fault::DeletedLogs => self.delete_logs().await,
             Fault::NewMachine if dice.one_in(3) => self.replace_catalog().await,
             Fault::NewMachine => self.replace_replica().await,

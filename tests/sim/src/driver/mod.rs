@@ -10,7 +10,7 @@
 mod causes;
 mod clients;
 mod cluster;
-mod damage;
+mod corruption;
 mod dice;
 mod faults;
 mod operator;

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{
     clients::Clients,
     cluster::{Cluster, FRONTENDS, FULL_CONFIG, Node, bazaar, command},
-    damage::{self, damage_a_file},
+    corruption::{self, corrupt_a_file},
     dice::Dice,
     faults::{Faults, HEALTHY_SYNC},
     rollback,
@@ -332,7 +332,7 @@ pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) 
 /// Checks the orders of each replica, and that a recovery finds them all.
 pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>, model: &Model) -> Result<()> {
     let context = cluster.context;
-    // It reads all orders of all replicas, and so may find damage that needs another repair.
+    // It reads all orders of all replicas, and so may find corruption that needs another repair.
     let deadline = context.now() + HEAL_MAX;
     while let (1.., output) = bazaar(context, "check").await? {
         ensure!(context.now() < deadline, "bazaar check fails: {output}");
@@ -360,7 +360,7 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
     for replica in &cluster.replicas {
         let log = fs::read_to_string(format!("{replica}.log"))?;
         context.count("snapshots installed", log.matches("installed a snapshot").count());
-        context.count("repairs", log.matches("has damaged data and does not vote").count());
+        context.count("repairs", log.matches("has corrupt data and does not vote").count());
     }
     let dice = context.dice("recovery");
     if dice.one_in(4) {
@@ -372,7 +372,7 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
     }
 }
 
-/// Every order that is intact somewhere can be recovered. This damages all logs but one, and all states but one.
+/// Every order that is intact somewhere can be recovered. This corrupts all logs but one, and all states but one.
 async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<()> {
     let context = cluster.context;
     let has_crashed = dice.one_in(2);
@@ -384,9 +384,9 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
     let spared_log = dice.pick(&cluster.replicas);
     // After a crash, the files of a state are older, and only its own log is sure to have all entries since then.
     let spared_state = if has_crashed { spared_log } else { dice.pick(&cluster.replicas) };
-    for (part, spared) in [(damage::LOG, spared_log), (damage::STATE, spared_state)] {
+    for (part, spared) in [(corruption::LOG, spared_log), (corruption::STATE, spared_state)] {
         for replica in cluster.replicas.iter().filter(|replica| **replica != spared) {
-            damage_a_file(dice, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
+            corrupt_a_file(dice, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
         }
     }
     let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();

@@ -99,7 +99,7 @@ impl SentRequest {
         let document = match response.status() {
             StatusCode::OK => Some(Arc::new(Document::new(response.json().await?))),
             StatusCode::NOT_FOUND => None,
-            // A damaged replica. It has a description again after its repair.
+            // A corrupt replica. It has a description again after its repair.
             StatusCode::SERVICE_UNAVAILABLE => return Ok(Description::None),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(Description::Refused),
             status => bail!("{listener}/openapi.json answered {status}"),

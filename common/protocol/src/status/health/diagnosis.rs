@@ -125,7 +125,7 @@ impl<'a> Replicas<'a> {
     /// single empty replica is no sign of a lost cluster: that replica only needs to be replaced.
     fn lost_cluster(&self) -> Option<&'a str> {
         let expected = self.responding.iter().find_map(|health| health.expected_cluster_id.as_ref())?;
-        let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_damaged();
+        let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_corrupt();
         let is_lost = self.responding.len() >= self.quorum() && !self.responding.iter().any(may_have_data);
         is_lost.then_some(expected.as_str())
     }

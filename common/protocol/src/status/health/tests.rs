@@ -240,9 +240,9 @@ fn a_leader_whose_entries_no_quorum_stores_is_unavailable_and_each_cause_is_name
 }
 
 #[test]
-fn damaged_replicas_are_not_taken_for_a_new_cluster() {
-    let damaged = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
-    assert_eq!(assess(&damaged, None, &ready()).blocker, Some(Blocker::Quorum));
+fn corrupt_replicas_are_not_taken_for_a_new_cluster() {
+    let corrupt = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
+    assert_eq!(assess(&corrupt, None, &ready()).blocker, Some(Blocker::Quorum));
 }
 
 #[test]

@@ -199,7 +199,7 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
     assert!(error.contains(path(&directory).to_str().unwrap()), "{error}");
-    assert_eq!(*fatal.lock(), [Fault::damaged(error)]);
+    assert_eq!(*fatal.lock(), [Fault::corrupt(error)]);
 }
 
 /// Opens a log, and collects its fatal errors.
@@ -211,7 +211,7 @@ fn open_collecting_errors(directory: &TempDir) -> (LogStore, Arc<Mutex<Vec<Fault
 }
 
 #[tokio::test]
-async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
+async fn reading_a_corrupt_file_is_fatal_and_the_error_says_what_to_do() {
     let directory = TempDir::new().unwrap();
     let mut log = open(&directory);
     append(&mut log, (0..200).map(|index| normal(1, index, 1_000))).await;
@@ -291,7 +291,7 @@ fn write_ahead_log(directory: &TempDir) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
+async fn corruption_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
     for ends_with_vote in [false, true] {
         let directory = TempDir::new().unwrap();
         let mut log = open(&directory);
@@ -312,7 +312,7 @@ async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
                 let Fault { kind, message } = Fault::within(&error).unwrap();
                 let reasons = ["was synced", "Corruption", "has a record of an invalid type"];
                 let has_reason = reasons.iter().any(|reason| message.contains(reason));
-                assert!(kind == crate::raft::fault::FaultKind::Damaged && has_reason, "byte {position}: {error}");
+                assert!(kind == crate::raft::fault::FaultKind::Corrupt && has_reason, "byte {position}: {error}");
                 assert_eq!(std::fs::read(&file).unwrap(), bytes);
             }
         }
@@ -364,12 +364,12 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(open(&directory));
     std::fs::remove_file(directory.path().join(SYNC_MARK_FILE)).unwrap();
     let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
-    assert_eq!(fault, Some(damaged(&path(&directory), "the file 'synced' beside it is missing").into()));
+    assert_eq!(fault, Some(corrupt(&path(&directory), "the file 'synced' beside it is missing").into()));
 }
 
 impl LogStore {
     /// Makes the stored entry with this index unreadable.
-    pub(crate) fn damage(&self, index: u64) {
+    pub(crate) fn corrupt(&self, index: u64) {
         self.db.put_raw(index, &[]);
     }
 }

@@ -109,7 +109,7 @@ async fn append(log: &mut LogStore, indexes: std::ops::RangeInclusive<u64>) -> o
     receiver
 }
 
-/// A mark that is ahead of the log would make an intact log look damaged after a power failure.
+/// A mark that is ahead of the log would make an intact log look corrupt after a power failure.
 #[tokio::test]
 async fn the_mark_never_covers_what_is_written_while_a_sync_runs() {
     let SlowLog { disk, log, .. } = &mut SlowLog::open().await;

@@ -7,7 +7,7 @@
 //! - `take` chooses a replica, downloads the backup, and verifies it while writing it.
 //! - `series` manages a directory with the newest backups, for `--keep`.
 //! - [`restore`] creates the data directories of a new cluster from a backup.
-//! - [`recover`] does the same from the data directories of stopped replicas, which may be damaged.
+//! - [`recover`] does the same from the data directories of stopped replicas, which may be corrupt.
 //!
 //! The last two run the replica's program to do the work, because only that program can open the databases. Both
 //! ask for `consent` if the new cluster would lack acknowledged orders.

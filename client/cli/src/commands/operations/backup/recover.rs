@@ -21,7 +21,7 @@ Examples:
   bazaar recover data/replica-1 --data restored
   bazaar recover data/replica-1 data/replica-2 data/replica-3 --data restored
 
-Use it if a majority of the replicas is lost or damaged, or if all addresses have changed. It applies the newest log to
+Use it if a majority of the replicas is lost or corrupt, or if all addresses have changed. It applies the newest log to
 the newest intact state, and says what may be missing. The directories are not changed.
 
 If they show that there were entries which cannot be read, the cluster is created without those, and the exit code is 1.";
@@ -29,7 +29,7 @@ If they show that there were entries which cannot be read, the cluster is create
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RecoverArgs {
-    /// Data directories of stopped replicas. Name all that you have, also damaged ones.
+    /// Data directories of stopped replicas. Name all that you have, also corrupt ones.
     #[arg(required = true, value_name = "REPLICA_DIR")]
     directories: Vec<PathBuf>,
     /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
@@ -60,9 +60,12 @@ impl Report for RecoverReport {
                 or_dash(source.replica).into(),
                 or_dash(source.log_end.map(|end| end.term)).into(),
                 or_dash(source.log_end.map(|end| end.index)).into(),
-                verdict_cell(if source.damage.is_none() { "intact" } else { "damaged" }, source.damage.is_none()),
+                verdict_cell(
+                    if source.corruption.is_none() { "intact" } else { "corrupt" },
+                    source.corruption.is_none(),
+                ),
             ]);
-            notes.extend(source.damage.iter().map(|damage| format!("{}: {damage}", source.directory)));
+            notes.extend(source.corruption.iter().map(|corruption| format!("{}: {corruption}", source.directory)));
         }
         notes.extend(skipped.iter().map(|why| format!("skipped: {why}")));
         let mut parts = vec![

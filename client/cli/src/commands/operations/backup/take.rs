@@ -364,7 +364,7 @@ mod tests {
         for (chunk, aborts, reason) in [
             (half.clone(), true, "connection lost"),
             (half, false, "truncated: the file ends in file '000007.sst'"),
-            (flipped.into(), false, "damaged: the checksum of file '000007.sst' is wrong"),
+            (flipped.into(), false, "corrupt: the checksum of file '000007.sst' is wrong"),
         ] {
             let error = receive(response(vec![chunk], aborts).await, write()).await.unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");

@@ -164,8 +164,8 @@ fn renewed_certificates_keep_their_hosts_and_get_new_ones() {
     renew(&config, &with(&["shop.example"])).unwrap();
     assert_eq!(names("replica-1"), format!("{before} shop.example"));
     std::fs::write(certs.join("catalog.pem"), "no certificate").unwrap();
-    let damaged = renew(&config, &with(&[])).unwrap_err();
-    assert!(format!("{damaged:#}").contains("no certificate in"), "{damaged:#}");
+    let corrupt = renew(&config, &with(&[])).unwrap_err();
+    assert!(format!("{corrupt:#}").contains("no certificate in"), "{corrupt:#}");
 }
 
 /// Connects to a catalog with these files. Returns the client that the catalog sees.

@@ -20,11 +20,11 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// The number of orders of each replica, or why it is unknown.
 pub type OrderCounts = Vec<(ReplicaId, Result<u64>)>;
 
-/// Asks each replica how many orders it has. A damaged replica counts as one that does not answer.
+/// Asks each replica how many orders it has. A corrupt replica counts as one that does not answer.
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
         let count = match replica.health().await {
-            Ok(health) if health.is_damaged() => Err(anyhow!("damaged; see 'bazaar status'")),
+            Ok(health) if health.is_corrupt() => Err(anyhow!("corrupt; see 'bazaar status'")),
             Ok(health) => Ok(health.orders),
             Err(failure) => Err(failure.into()),
         };

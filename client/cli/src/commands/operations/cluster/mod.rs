@@ -117,7 +117,7 @@ enum ClusterCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Replace a replica whose data is damaged or lost, and keep its old data directory.
+    /// Replace a replica whose data is corrupt or lost, and keep its old data directory.
     #[command(after_help = "Examples:\n  bazaar cluster replace 3")]
     Replace {
         /// Number of the replica, or leader.

@@ -177,7 +177,7 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
          replica, see {}",
         advice::help("members replace").quoted()
     );
-    log.damage.map_or(Ok(()), |damage| Err(anyhow!(damage)))
+    log.corruption.map_or(Ok(()), |corruption| Err(anyhow!(corruption)))
 }
 
 /// The replicas whose log may be shown: the one that `--node` names, or else all in the configuration.
@@ -262,7 +262,7 @@ mod tests {
         let text = serde_json::json!({
             "id": 1, "role": role, "leader": 1, "term": 5, "ready": ready, "quorum_ack_age_ms": null,
             "last_log_index": committed, "committed": committed, "applied": committed, "orders": 0,
-            "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
+            "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
         });
         serde_json::from_value(text).unwrap()
     }

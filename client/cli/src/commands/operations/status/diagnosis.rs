@@ -19,7 +19,7 @@ pub(super) enum Fault {
     OlderProgram(ReplicaId),
     /// The leader reports this problem, in its own words.
     Reported(String),
-    /// The replica works again after a repair, but still keeps copies of its damaged files.
+    /// The replica works again after a repair, but still keeps copies of its corrupt files.
     Repaired(ReplicaId),
     /// The replica's readiness check has failed in this way.
     NotReady(ReplicaId, Failure),
@@ -151,20 +151,20 @@ pub(super) async fn fault(
     if health.isolated {
         return None;
     }
-    // Prefer the leader's description of the problem, unless the replica is damaged. In that case the leader knows only
+    // Prefer the leader's description of the problem, unless the replica is corrupt. In that case the leader knows only
     // that the replica does not answer, so the replica itself is asked below.
-    if !health.is_damaged()
+    if !health.is_corrupt()
         && let Some(problem) = survey.member(replica.id).and_then(|member| member.problem.clone())
     {
         return Some(Fault::Reported(problem));
     }
-    if health.ready && health.damaged_copies > 0 {
+    if health.ready && health.corrupt_copies > 0 {
         return Some(Fault::Repaired(replica.id));
     }
     // Without a quorum no replica is ready, and the sentence about the cluster names the cause. So report only a
-    // damaged replica in that case.
+    // corrupt replica in that case.
     let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
-    if health.ready || health.has_no_data() || (lacks_quorum && !health.is_damaged()) {
+    if health.ready || health.has_no_data() || (lacks_quorum && !health.is_corrupt()) {
         return None;
     }
     Some(Fault::NotReady(replica.id, replica.ready().await.err()?))

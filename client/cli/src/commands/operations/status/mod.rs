@@ -255,8 +255,8 @@ impl Report for StatusReport {
 /// width of the table.
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
-    let Some(health) = row.health.as_ref().filter(|health| !health.is_damaged()) else {
-        let state = row.absence.as_ref().map_or("damaged", Absence::state);
+    let Some(health) = row.health.as_ref().filter(|health| !health.is_corrupt()) else {
+        let state = row.absence.as_ref().map_or("corrupt", Absence::state);
         return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
@@ -377,7 +377,7 @@ mod tests {
         let text = serde_json::json!({
             "id": id, "role": "follower", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": null,
             "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
-            "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
+            "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
         });
         ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
     }

@@ -25,7 +25,7 @@ impl fmt::Display for Fault {
             Self::Reported(problem) => f.write_str(problem),
             Self::Repaired(id) => write!(
                 f,
-                "replica {id} was repaired; check its disk, then delete the directories damaged-N in its data directory"
+                "replica {id} was repaired; check its disk, then delete the directories corrupt-N in its data directory"
             ),
             Self::NotReady(id, failure) => write!(f, "replica {id} is not ready: {failure}"),
         }

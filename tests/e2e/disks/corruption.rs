@@ -1,4 +1,4 @@
-//! Repairs and their limits, damage that is found while a replica runs, and replicas whose orders differ.
+//! Repairs and their limits, corruption that is found while a replica runs, and replicas whose orders differ.
 
 use std::fs;
 
@@ -15,14 +15,14 @@ use bazaar_order_raft::state_machine::{
 use bazaar_protocol::{ErrorKind, status::events::EventDetails};
 use bazaar_shop::{Cents, apply::Changes};
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, stop_and_compact, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, corrupt_old_orders, flip, largest, repaired, stop_and_compact, trade};
 
 async fn metrics(cluster: &Cluster, id: u64) -> Result<String> {
     Ok(cluster.client().get(cluster.metrics_url(Name::Replica(id))).send().await?.text().await?)
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_files() -> Result<()> {
+async fn without_a_quorum_a_corrupt_replica_says_why_it_waits_and_keeps_its_files() -> Result<()> {
     let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
     let records = trade(&cluster, "100").await?;
     cluster.transfer(3).await?;
@@ -32,19 +32,19 @@ async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_file
     let data = cluster.data(Name::Replica(2));
     let file = largest(&data.join("raft"), "0", ".log")?;
     flip(&file, |bytes| bytes / 2)?;
-    let damaged = fs::read(&file)?;
+    let corrupt = fs::read(&file)?;
     cluster.run_refused(&["log", "--data", &data.to_string_lossy()], 1, "was synced up to").await?;
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_status("Unavailable").await?;
     let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
-    ensure!(status.contains("Unavailable") && status.contains("replica 2 has damaged data"), "{status}");
-    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged 1") && fs::read(&file)? == damaged);
+    ensure!(status.contains("Unavailable") && status.contains("replica 2 has corrupt data"), "{status}");
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_corrupt 1") && fs::read(&file)? == corrupt);
     cluster.restart(Name::Replica(1)).await?;
     repaired(&cluster, 2, 1).await?;
-    ensure!(fs::read(data.join("damaged-1").join(file.strip_prefix(&data)?))? == damaged, "the old log was changed");
+    ensure!(fs::read(data.join("corrupt-1").join(file.strip_prefix(&data)?))? == corrupt, "the old log was changed");
     ensure!(cluster.events(2).await?.iter().any(|event| matches!(event, EventDetails::SetAside { .. })));
     cluster.wait_status("replica 2 was repaired; check its disk").await?;
-    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged_copies 1"));
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_corrupt_copies 1"));
     cluster.check(Some(&records)).await.map(drop)
 }
 
@@ -62,7 +62,7 @@ async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
         }
     }
     cluster.wait_status("it was repaired 3 times already").await?;
-    fs::rename(data.join("damaged-2"), cluster.directory().join("archived"))?;
+    fs::rename(data.join("corrupt-2"), cluster.directory().join("archived"))?;
     repaired(&cluster, 1, 2).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
@@ -99,13 +99,13 @@ async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()
 }
 
 #[tokio::test]
-async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices() -> Result<()> {
+async fn a_leader_that_reads_a_corrupt_order_is_repaired_and_no_client_notices() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
-    damage_old_orders(&mut cluster, &[1], 1).await?;
+    corrupt_old_orders(&mut cluster, &[1], 1).await?;
     for order in fs::read_to_string(&records)?.lines() {
         let order: serde_json::Value = serde_json::from_str(order)?;
-        // This reads the outcome and the order, either of which may be damaged.
+        // This reads the outcome and the order, either of which may be corrupt.
         let key = order["key"].as_str().context("the order has no key")?;
         let (status, found) = cluster.get(&format!("{}/orders/by-key/{key}", cluster.url())).await?;
         ensure!(status == 200 && found["data"]["number"] == order["number"], "{order}: {status} {found}");
@@ -116,14 +116,14 @@ async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices()
 }
 
 #[tokio::test]
-async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Result<()> {
+async fn a_corrupt_old_order_does_not_take_the_last_vote_of_the_quorum() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     trade(&cluster, "400").await?;
     cluster.kill(Name::Replica(3));
-    damage_old_orders(&mut cluster, &[1], 1).await?;
+    corrupt_old_orders(&mut cluster, &[1], 1).await?;
     let orders = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
     check_error(&orders, ErrorKind::Internal, "the order store failed")?;
-    cluster.wait_status("replica 1 has damaged data, and votes until").await?;
+    cluster.wait_status("replica 1 has corrupt data, and votes until").await?;
     cluster.wait_status("replica 2 leads").await?;
     ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
     let records = trade(&cluster, "20").await?;
@@ -145,7 +145,7 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
 }
 
 #[tokio::test]
-async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
+async fn corruption_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
     // A follower that lags would have too few orders.
@@ -212,6 +212,6 @@ async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> 
     cluster.leader().await?;
     cluster.launch(observer, false)?;
     cluster.wait_status(&format!("it has {orders} orders; keep")).await?;
-    ensure!(!cluster.data(observer).join("damaged-1").exists());
+    ensure!(!cluster.data(observer).join("corrupt-1").exists());
     Ok(())
 }

@@ -24,7 +24,7 @@ pub(super) const STATE: &[&str] = &["state", "snapshots"];
 pub(super) const LOG: &[&str] = &["raft", "synced", "identity.json"];
 
 /// The replicas whose files were harmed, once for each time. They count as harmed until the end of the run, because
-/// damage can stay unnoticed.
+/// corruption can stay unnoticed.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Harm {
     pub(super) logs: Vec<Node>,
@@ -48,10 +48,10 @@ impl Harm {
 }
 
 impl Injection<'_> {
-    pub(super) async fn damage(&self, fault: Fault) -> Result<()> {
+    pub(super) async fn corrupt(&self, fault: Fault) -> Result<()> {
         let node = self.pick_replica();
         let Some(_claim) = self.faults.claim(&[node], &[Resource::Process]) else { return Ok(()) };
-        let to_log = fault == Fault::DamagedLog;
+        let to_log = fault == Fault::CorruptLog;
         if !self.faults.harm.borrow_mut().try_add(&self.cluster.replicas, node, to_log, !to_log) {
             return Ok(());
         }
@@ -62,7 +62,7 @@ impl Injection<'_> {
             let snapshots = node.data().join("snapshots");
             fs::remove_dir_all(&snapshots).is_ok().then(|| format!("deleted {}", snapshots.display()))
         } else {
-            damage_a_file(&self.dice, node, if to_log { LOG } else { STATE })?
+            corrupt_a_file(&self.dice, node, if to_log { LOG } else { STATE })?
         };
         if let Some(what) = what {
             self.note(fault, format_args!("{what}{}", if restarts { ", after SIGKILL" } else { "" }));
@@ -103,7 +103,7 @@ fn has_extension(file: &Path, extension: &str) -> bool {
 }
 
 /// Flips a bit of one file in these parts of a data directory, or truncates or deletes it. Describes what it did.
-pub(super) fn damage_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<String>> {
+pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<String>> {
     let data = node.data();
     let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
     candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
