@@ -199,7 +199,7 @@ groups:
         expr: min by (instance) (bazaar_tls_certificate_not_after_seconds) - time() < 3 * 86400
         labels: { severity: page }
         annotations:
-          summary: A certificate or the authority of {{ $labels.instance }} expires within three days
+          summary: A certificate or the CA of {{ $labels.instance }} expires within three days
           description: New connections will then fail. Renew the certificates. `bazaar status` names the file.
           runbook_url: docs/guides/operations.md#what-runs-out
       - alert: DiskFilling

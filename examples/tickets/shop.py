@@ -113,8 +113,8 @@ def main() -> None:
     if not 1 <= args.hold_seconds <= 604_800:
         parser.error("--hold-seconds: expected 1 to 604800")
     args.data.mkdir(parents=True, exist_ok=True)
-    token, authority = os.getenv("BAZAAR_TOKEN"), os.getenv("BAZAAR_CA")
-    checkout.bazaar = Bazaar(*args.url, token=token, authority=authority, retry_seconds=5)
+    token, ca = os.getenv("BAZAAR_TOKEN"), os.getenv("BAZAAR_CA")
+    checkout.bazaar = Bazaar(*args.url, token=token, ca=ca, retry_seconds=5)
     checkout.HOLD_SECONDS = args.hold_seconds
     payments.file = args.data / "payments.sqlite"
     purchases = Purchases(args.data / "shop.sqlite")

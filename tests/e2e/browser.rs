@@ -185,7 +185,7 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     let mut wanted = Map::new();
     wanted.insert("goog:chromeOptions".into(), json!({ "binary": browser, "args": arguments }));
     wanted.insert("goog:loggingPrefs".into(), json!({ "browser": "ALL" }));
-    // The browser does not know the authority of a test cluster.
+    // The browser does not know the CA of a test cluster.
     wanted.insert("acceptInsecureCerts".into(), true.into());
     wanted
 }

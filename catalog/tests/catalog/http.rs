@@ -407,7 +407,7 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
     let file = |name: &str| directory.path().join(name).display().to_string();
     let mut cluster = Cluster::start().await;
     cluster.config.tls = Some(TlsConfig {
-        authority: file("authority.pem"),
+        ca: file("ca.pem"),
         certificate: file("{process}.pem"),
         key: file("{process}.key"),
         public_certificate: None,

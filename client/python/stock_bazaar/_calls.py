@@ -77,15 +77,15 @@ class Session(Generic[Client]):
         self,
         urls: tuple[str, ...],
         token: str | None,
-        authority: str | os.PathLike[str] | None,
+        ca: str | os.PathLike[str] | None,
         retry_seconds: float,
         token_over_http: bool,
     ):
         if not urls:
             raise ValueError("expected the URLs of frontends, such as http://127.0.0.1:8080")
-        if authority is not None and not os.path.isfile(authority):
-            raise ValueError("authority: expected the path of an existing file, such as certs/authority.pem")
-        path = None if authority is None else os.path.abspath(authority)
+        if ca is not None and not os.path.isfile(ca):
+            raise ValueError("ca: expected the path of an existing file, such as certs/ca.pem")
+        path = None if ca is None else os.path.abspath(ca)
         self.frontends: list[Frontend[Client]] = [Frontend(url, path, self.connection_kind) for url in urls]
         for frontend in self.frontends:
             if token is not None and token_over_http is not True and frontend.is_exposed():
@@ -352,7 +352,7 @@ def _connection_failure(error: Exception, frontend: Frontend[Any]) -> Failure:
     if not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout)):
         return Failure(reason, "time", True)
     if type(cause) in (ssl.SSLError, ssl.SSLCertVerificationError) and "EOF" not in str(cause):
-        return Failure(f"{reason}; check the URL and the authority", "another frontend", False)
+        return Failure(f"{reason}; check the URL and the CA", "another frontend", False)
     # A name that has worked can vanish for a moment, for example while its container restarts.
     if isinstance(cause, socket.gaierror) and cause.errno != socket.EAI_AGAIN and not frontend.has_responded:
         return Failure(f"{reason}; check the URL", "another frontend", False)

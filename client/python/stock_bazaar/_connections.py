@@ -51,12 +51,12 @@ class Frontend(Generic[Client]):
     A connection is a client of httpx. Making one is cheap, because the certificates are loaded only once, here.
     """
 
-    def __init__(self, url: str, authority: str | None, kind: type[Client]):
+    def __init__(self, url: str, ca: str | None, kind: type[Client]):
         self.url = _checked(url)
         self.has_responded = False
-        self._authority = authority
+        self._ca = ca
         self._kind: type[Client] = kind
-        self._tls = ssl.create_default_context(cafile=authority)
+        self._tls = ssl.create_default_context(cafile=ca)
         self._proxy = _proxy_for(httpx.URL(self.url))
         # By process and event loop. If a forked process used its parent's connections, each could read the other's
         # responses. There is no lock, because a fork would copy it while another thread holds it.
@@ -65,7 +65,7 @@ class Frontend(Generic[Client]):
         self._streams: dict[socket.socket, int] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Frontend, (self.url, self._authority, self._kind)
+        return Frontend, (self.url, self._ca, self._kind)
 
     def is_exposed(self) -> bool:
         """Whether requests could be read on the network: they have no TLS, and leave this machine."""

@@ -17,7 +17,7 @@ class Bazaar:
     `Bazaar` blocks. Threads, forked processes and process pools can share it. `AsyncBazaar` has the same methods for
     asyncio, and tasks can share it.
 
-    `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
+    `ca` is the path of `ca.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
     The token goes to other machines only with TLS, unless you set `token_over_http`.
 
     At most 64 calls are in flight. Further calls wait, and only their `timeout` ends that wait. Streams
@@ -38,11 +38,11 @@ class Bazaar:
         self,
         *urls: str,
         token: str | None = None,
-        authority: str | os.PathLike[str] | None = None,
+        ca: str | os.PathLike[str] | None = None,
         retry_seconds: float = 30,
         token_over_http: bool = False,
     ):
-        self._transport = Transport(urls, token, authority, retry_seconds, token_over_http)
+        self._transport = Transport(urls, token, ca, retry_seconds, token_over_http)
 
     def __enter__(self) -> Self:
         return self

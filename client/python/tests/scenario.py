@@ -12,8 +12,8 @@ from uuid import UUID
 
 from stock_bazaar import Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, response_info
 
-URLS, AUTHORITY = sys.argv[1:], "certs/authority.pem"
-bazaar = Bazaar(*URLS, token="test\n", authority=AUTHORITY)
+URLS, CA = sys.argv[1:], "certs/ca.pem"
+bazaar = Bazaar(*URLS, token="test\n", ca=CA)
 
 
 def failure(expected, call):
@@ -43,7 +43,7 @@ assert bazaar.return_basket(hold["id"])["total"] == Decimal("-999999998990000000
 assert failure(Rejected, lambda: bazaar.create_order(buy("S1", 10**9))).kind == "insufficient_quantity"
 assert failure(BazaarError, lambda: bazaar.create_order(buy("S1", 0))).kind == "invalid_request"
 assert failure(BazaarError, lambda: bazaar.get_stock("Nobody")).kind == "stock_not_found"
-assert failure(BazaarError, lambda: Bazaar(*URLS, authority=AUTHORITY).get_stock("S1")).kind == "unauthenticated"
+assert failure(BazaarError, lambda: Bazaar(*URLS, ca=CA).get_stock("S1")).kind == "unauthenticated"
 unreachable = Bazaar("https://127.0.0.1:1", retry_seconds=0)
 key = failure(UnknownOutcome, lambda: unreachable.create_order(buy("S1", 1))).key
 assert bazaar.create_order(buy("S1", 1), key=key)["number"] == bazaar.create_order(buy("S1", 1), key=key)["number"]
@@ -107,7 +107,7 @@ with socket.create_server(("127.0.0.1", 0)) as server:
     url = f"http://127.0.0.1:{server.getsockname()[1]}"
     # A refusal says nothing about the attempt before it.
     threading.Thread(target=lambda: server.accept()[0].recv(1)).start()
-    revoked = Bazaar(url, URLS[0], token="revoked", authority=AUTHORITY)
+    revoked = Bazaar(url, URLS[0], token="revoked", ca=CA)
     assert failure(UnknownOutcome, lambda: revoked.create_order(buy("S1", 1))).kind == "unauthenticated"
     assert len(retries) == 1
     failure(UnknownOutcome, lambda: Bazaar(url, retry_seconds=3600).create_order(buy("S1", 1), timeout=0.1))

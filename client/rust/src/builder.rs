@@ -34,7 +34,7 @@ pub struct SetupError(String);
 pub struct Builder {
     urls: Vec<String>,
     token: Option<String>,
-    authority: Option<PathBuf>,
+    ca: Option<PathBuf>,
     token_over_http: bool,
 }
 
@@ -56,8 +56,8 @@ impl Bazaar {
     /// # cluster.enable_tls_and_tokens()?;
     /// # cluster.launch_all().await?;
     /// # let urls = [1, 2].map(|number| cluster.url_of(bazaar_harness::Name::Frontend(number)));
-    /// # let (authority_pem, token) = (cluster.certificate("authority.pem"), "test");
-    /// let bazaar = stock_bazaar::Bazaar::builder(urls).authority(authority_pem).token(token).build()?;
+    /// # let (ca_pem, token) = (cluster.certificate("ca.pem"), "test");
+    /// let bazaar = stock_bazaar::Bazaar::builder(urls).ca(ca_pem).token(token).build()?;
     /// assert!(bazaar.get_token().await?.scopes.contains(&"trade".to_owned()));
     /// # Ok(()) }
     /// ```
@@ -72,10 +72,10 @@ impl Builder {
         Self { token: Some(token.into()), ..self }
     }
 
-    /// Trusts only the certificate authorities in this PEM file, in place of those of the operating system. The file is
+    /// Trusts only the certificate ca_certificates in this PEM file, in place of those of the operating system. The file is
     /// read once, so build a new client after it has changed.
-    pub fn authority(self, file: impl Into<PathBuf>) -> Self {
-        Self { authority: Some(file.into()), ..self }
+    pub fn ca(self, file: impl Into<PathBuf>) -> Self {
+        Self { ca: Some(file.into()), ..self }
     }
 
     /// Allows the token to go to other machines without TLS, where anybody on the network can read it.
@@ -86,7 +86,7 @@ impl Builder {
     /// Makes the client.
     ///
     /// # Errors
-    /// If a URL, the token or the authority is invalid, or if others could read the token.
+    /// If a URL, the token or the CA is invalid, or if others could read the token.
     pub fn build(self) -> Result<Bazaar, SetupError> {
         // reqwest would send these in place of the token, and they would appear in the log.
         if self.urls.iter().filter_map(|url| Url::parse(url).ok()).any(|url| url.authority().contains('@')) {
@@ -142,15 +142,15 @@ impl Builder {
             .with_safe_default_protocol_versions()
             .map_err(|why| SetupError(format!("cannot use the default provider of rustls: {why}")))?;
         let needs_tls = self.urls.iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "https"));
-        let config = match &self.authority {
+        let config = match &self.ca {
             Some(file) => config.with_root_certificates(
-                read_authorities(file)
-                    .map_err(|why| SetupError(format!("cannot read the authority {}: {why}", file.display())))?,
+                read_ca_certificates(file)
+                    .map_err(|why| SetupError(format!("cannot read the CA {}: {why}", file.display())))?,
             ),
-            None if needs_tls => config.with_platform_verifier().map_err(|why| {
-                SetupError(format!("cannot load the authorities of this system: {why}; name an authority"))
-            })?,
-            // A small container may have no authorities, and plain HTTP needs none.
+            None if needs_tls => config
+                .with_platform_verifier()
+                .map_err(|why| SetupError(format!("cannot load the CAs of this system: {why}; name a CA")))?,
+            // A small container may have no CAs, and plain HTTP needs none.
             None => config.with_root_certificates(RootCertStore::empty()),
         };
         Ok(config.with_no_client_auth())
@@ -188,7 +188,7 @@ fn check_urls(urls: &[String]) -> Result<(), SetupError> {
 }
 
 /// Reads all certificates of a PEM file. There must be at least one.
-fn read_authorities(file: &std::path::Path) -> Result<RootCertStore, Box<dyn std::error::Error>> {
+fn read_ca_certificates(file: &std::path::Path) -> Result<RootCertStore, Box<dyn std::error::Error>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(file)? {
         roots.add(certificate?)?;
@@ -219,8 +219,8 @@ mod tests {
             (remote().token("secret"), "http://10.0.0.1:1 would get the token unencrypted"),
             (Bazaar::builder(["http://me:secret@localhost"]), "has a user name or a password"),
             (local().token(" \n"), "the token is empty"),
-            (local().authority("missing.pem"), "cannot read the authority missing.pem"),
-            (local().authority("Cargo.toml"), "it has no certificate"),
+            (local().ca("missing.pem"), "cannot read the CA missing.pem"),
+            (local().ca("Cargo.toml"), "it has no certificate"),
         ] {
             let error = builder.build().unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");

@@ -19,9 +19,9 @@ export interface Settings {
   token?: string | undefined;
   /** Send the token to other machines even without TLS, where anybody on the network can read it. */
   tokenOverHttp?: boolean;
-  /** The path of `authority.pem`, for TLS. */
-  authority?: string | undefined;
-  /** A call tries each frontend, and goes on for this long. The default is 30. */
+  /** The path of `ca.pem`, for TLS. */
+  ca?: string | undefined;
+  /** A call tries each frontend and keeps retrying for this long. The default is 30. */
   retrySeconds?: number;
   /** Gets a warning for each retry. The default is `console`. */
   logger?: { warn(message: string): void };
@@ -33,7 +33,7 @@ export interface AllOptions<Cursor> {
   signal?: AbortSignal;
   /**
    * A change happens at most once for its key. Without one, each call gets its own. Pass a key that you have saved if
-   * your program may repeat the call, for example after a crash.
+   * you may retry the call, for example after a crash.
    */
   key?: string;
   /** The cluster from which you have an order number or a version; see `responseInfo`. */
@@ -42,19 +42,19 @@ export interface AllOptions<Cursor> {
   ifMatch?: string;
   /** Return nothing if the stock still has this ETag. */
   ifNoneMatch?: string | undefined;
-  /** Accept an old value while there is no leader. */
+  /** Accept a stale value while there is no leader. */
   consistency?: "stale";
-  /** Begin after the item with this number, id, name or cursor. */
+  /** Start after the item with this number, id, name or cursor. */
   after?: Cursor | undefined;
   before?: number;
   order?: "asc" | "desc";
-  /** Items for each request. A list always goes on through all pages. */
+  /** Page size. A list always continues through all pages. */
   pageSize?: number;
   /** The name of a stock. */
   name?: string;
   prefix?: string;
   account?: string;
-  /** The name of a token. It needs the scope `admin`. */
+  /** The name of a token. It needs the `admin` scope. */
   madeBy?: string;
   /** A time, such as `"2026-03-01T09:30:00Z"`. */
   since?: string;
@@ -76,17 +76,17 @@ export class Bazaar {
   readonly #transport: Transport;
 
   constructor(settings: Settings) {
-    checkOptions(settings, ["urls", "token", "tokenOverHttp", "authority", "retrySeconds", "logger"]);
-    const { urls, token, tokenOverHttp, authority, retrySeconds = 30, logger = console } = settings;
+    checkOptions(settings, ["urls", "token", "tokenOverHttp", "ca", "retrySeconds", "logger"]);
+    const { urls, token, tokenOverHttp, ca, retrySeconds = 30, logger = console } = settings;
     if (!Array.isArray(urls) || urls.length === 0)
       throw new TypeError('urls: expected a list such as ["http://127.0.0.1:8080"]');
-    // A token from a file ends with a line end.
+    // A token from a file ends with a newline.
     if (token !== undefined && !(typeof token === "string" && /^[!-~]+$/.test(token.trim()))) {
-      throw new TypeError("the token is not a string, is empty, or has characters that no token has");
+      throw new TypeError("the token is not a string, is empty, or has invalid characters");
     }
     if (!(retrySeconds >= 0)) throw new TypeError(`retrySeconds: expected 0 or more, got ${retrySeconds}`);
-    const ca = authority === undefined ? undefined : readFileSync(authority, "utf8");
-    const frontends = urls.map((url) => new Frontend(url, ca));
+    const caPem = ca === undefined ? undefined : readFileSync(ca, "utf8");
+    const frontends = urls.map((url) => new Frontend(url, caPem));
     const exposed = frontends.find((frontend) => frontend.isExposed);
     if (exposed && token !== undefined && tokenOverHttp !== true) {
       throw new TypeError(`${exposed.url} would get the token unencrypted; use https, or tokenOverHttp: true`);
@@ -107,7 +107,7 @@ export class Bazaar {
     return this.#items("/stocks", options, "prefix", "consistency");
   }
 
-  /** Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`. */
+  /** Lists, counts, reprices or closes a stock. Needs a token with the `manage` scope. */
   async changeStock(
     body: types.StockChangeBody,
     options?: Options<"key" | "clusterId">,
@@ -132,7 +132,7 @@ export class Bazaar {
     return this.#post("/orders", body, options, surplus, "ifMatch", "clusterId");
   }
 
-  /** Each trade has its own key and its own result. That of a failed one has the field `error`. */
+  /** Each trade has its own key and its own result. A failed trade's result has an `error` field. */
   async createOrders(body: types.TradeBatchBody, options?: Options<"clusterId">): Promise<types.BatchResult[]> {
     const [key] = body.orders.map((order) => checkedKey(order.key));
     return key ? this.#data(withBody(request("/orders/batch", options, "clusterId"), key, body)) : [];
@@ -143,9 +143,9 @@ export class Bazaar {
   }
 
   /**
-   * What has become of any change. The `type` of the result says which form it has.
+   * The outcome of any change. The `type` of the result says which form it has.
    *
-   * After the error `key_not_found`, a request that is under way can still happen.
+   * After the error `key_not_found`, a request in flight can still happen.
    */
   async getOrderByKey(key: string, options?: Options): Promise<types.KeyResult> {
     return this.#data(request(`/orders/by-key/${segment(key)}`, options));
@@ -173,7 +173,7 @@ export class Bazaar {
 
   // Baskets and accounts
 
-  /** Trades all lines or none, or holds them. A repeated call returns the basket as it is now. */
+  /** Trades all lines or none, or holds them. A retry returns the basket as it is now. */
   async createBasket(body: types.BasketBody, options?: Options<"key">, ...surplus: never[]): Promise<types.Basket> {
     return this.#post("/baskets", body, options, surplus);
   }
@@ -197,7 +197,7 @@ export class Bazaar {
     return this.#post(`/baskets/${digits(id)}/confirm`, body, options, surplus);
   }
 
-  /** Safe to repeat without a key, because a hold ends only once. */
+  /** Safe to retry without a key, because a hold ends only once. */
   async cancelBasket(id: number, options?: Options<"key">, ...surplus: never[]): Promise<types.Basket> {
     return this.#post(`/baskets/${digits(id)}/cancel`, {}, options, surplus);
   }
@@ -211,7 +211,7 @@ export class Bazaar {
     return this.#post(`/baskets/${digits(id)}/change`, body, options, surplus);
   }
 
-  /** The `total` of the result is negative. A repeated call returns it again, so give the refund a key too. */
+  /** The `total` of the result is negative. A retry returns it again, so give the refund a key too. */
   async returnBasket(
     id: number,
     body: types.BasketReturnBody = {},
@@ -232,7 +232,7 @@ export class Bazaar {
   }
 
   /**
-   * Yields each event after a cursor once, with its own cursor. Save that to continue later.
+   * Yields each event after a cursor once, with its own cursor. Save that to resume later.
    *
    * The default `"0"` is the beginning, and `"now"` is the moment at which you start to iterate. Once the stream has
    * connected, it waits through any outage. It throws when `signal` aborts, and `FeedReset` if the cluster was restored.
@@ -252,12 +252,12 @@ export class Bazaar {
     return this.#data(request("/leader", options));
   }
 
-  /** Returns as soon as a frontend takes trades. */
+  /** Returns as soon as a frontend accepts trades. */
   async getReadiness(options?: Options): Promise<void> {
     await this.#transport.send({ ...request("/readyz", options), query: { trading: "true" }, accept: "text/plain" });
   }
 
-  /** Returns as soon as a frontend runs. */
+  /** Returns as soon as a frontend is up. */
   async getLiveness(options?: Options): Promise<void> {
     await this.#transport.send({ ...request("/livez", options), accept: "text/plain" });
   }
@@ -326,7 +326,7 @@ function checkOptions(options: object, names: string[]) {
   }
 }
 
-/** Makes a UUIDv7, because the service stores time-ordered keys faster. A UUIDv4 supplies the variant and the random bits. */
+/** Generates a UUIDv7, because the service stores time-ordered keys faster. A UUIDv4 supplies the variant and the random bits. */
 function newKey() {
   const time = Date.now().toString(16).padStart(12, "0");
   return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;

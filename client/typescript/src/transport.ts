@@ -221,7 +221,7 @@ function connectionFailure(error: unknown, frontend: Frontend) {
   const reason = message.trim() || code;
   if (code === "UND_ERR_INVALID_ARG") return new Failure(reason, "nothing", false);
   if (message.startsWith("Proxy response (4")) return new Failure(reason, "another frontend", false);
-  if (UNTRUSTED.test(code)) return new Failure(`${reason}; check the URL and the authority`, "another frontend", false);
+  if (UNTRUSTED.test(code)) return new Failure(`${reason}; check the URL and the CA`, "another frontend", false);
   // A name that has worked can vanish for a moment, for example while its container restarts.
   if (code === "ENOTFOUND" && !frontend.hasResponded)
     return new Failure(`${reason}; check the URL`, "another frontend", false);

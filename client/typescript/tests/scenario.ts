@@ -9,8 +9,8 @@ import { createServer, type AddressInfo } from "node:net";
 import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo, type Line } from "stock-bazaar";
 
 const urls = process.argv.slice(2);
-const authority = "certs/authority.pem";
-const bazaar = new Bazaar({ urls, authority, token: "test\n" });
+const ca = "certs/ca.pem";
+const bazaar = new Bazaar({ urls, ca, token: "test\n" });
 
 async function failure<E extends BazaarError>(expected: new (...words: any[]) => E, call: Promise<unknown>): Promise<E> {
   const error = await call.then(() => assert.fail(`no ${expected.name}`), (error) => error);
@@ -40,7 +40,7 @@ assert.equal((await bazaar.returnBasket(hold.id)).total, "-999999998990000000.01
 assert.equal((await failure(Rejected, bazaar.createOrder(buy("S1", 1e9)))).kind, "insufficient_quantity");
 assert.equal((await failure(BazaarError, bazaar.createOrder(buy("S1", 0)))).kind, "invalid_request");
 assert.equal((await failure(BazaarError, bazaar.getStock("Nobody"))).kind, "stock_not_found");
-assert.equal((await failure(BazaarError, new Bazaar({ urls, authority }).getStock("S1"))).kind, "unauthenticated");
+assert.equal((await failure(BazaarError, new Bazaar({ urls, ca }).getStock("S1"))).kind, "unauthenticated");
 const unreachable = new Bazaar({ urls: ["https://127.0.0.1:2"], retrySeconds: 0 });
 const { key } = await failure(UnknownOutcome, unreachable.createOrder(buy("S1", 1)));
 assert.equal((await bazaar.createOrder(buy("S1", 1), { key })).number, (await bazaar.createOrder(buy("S1", 1), { key })).number);
@@ -117,7 +117,7 @@ const server = createServer((socket) => socket.on("error", () => {}).once("data"
 await once(server.listen(0, "127.0.0.1").unref(), "listening");
 const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 // A refusal says nothing about the attempt before it.
-const revoked = new Bazaar({ urls: [url, urls[0]], authority, token: "revoked", logger });
+const revoked = new Bazaar({ urls: [url, urls[0]], ca, token: "revoked", logger });
 assert.equal((await failure(UnknownOutcome, revoked.createOrder(buy("S1", 1)))).kind, "unauthenticated");
 assert.equal(retries.length, 1);
 // A stream from "now" that breaks before its first event continues where it has started.

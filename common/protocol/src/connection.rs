@@ -40,7 +40,7 @@ fn rejects_certificate(error: &rustls::Error) -> bool {
             | Alert::CertificateExpired
             | Alert::CertificateUnknown
             | Alert::UnknownCA
-            // The signature does not fit, because another authority of the same name has made it.
+            // The signature does not fit, because another CA of the same name has made it.
             | Alert::DecryptError
     )
 }

@@ -111,7 +111,7 @@ pub enum ToReplica {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Shared {
     Tokens,
-    Authorities,
+    CaCertificates,
     Settings,
 }
 
@@ -120,7 +120,7 @@ impl Shared {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tokens => "tokens",
-            Self::Authorities => "authorities",
+            Self::CaCertificates => "CAs",
             Self::Settings => "settings",
         }
     }

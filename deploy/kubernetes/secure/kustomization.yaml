@@ -1,4 +1,4 @@
-# TLS and tokens. Run ./create-secrets first. Each container sees only its own key, and authority.key stays on this machine.
+# TLS and tokens. Run ./create-secrets first. Each container sees only its own key, and ca.key stays on this machine.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [network.yaml]
@@ -6,7 +6,7 @@ secretGenerator:
   # These names get a hash of the content, so renewed certificates restart the pods one by one.
   - name: order-tls
     files:
-      - secrets/authority.pem
+      - secrets/ca.pem
       - secrets/replica-1.pem
       - secrets/replica-1.key
       - secrets/replica-2.pem
@@ -14,11 +14,11 @@ secretGenerator:
       - secrets/replica-3.pem
       - secrets/replica-3.key
   - name: catalog-tls
-    files: [secrets/authority.pem, own.pem=secrets/catalog.pem, own.key=secrets/catalog.key]
+    files: [secrets/ca.pem, own.pem=secrets/catalog.pem, own.key=secrets/catalog.key]
   - name: frontend-tls
-    files: [secrets/authority.pem, own.pem=secrets/frontend.pem, own.key=secrets/frontend.key]
+    files: [secrets/ca.pem, own.pem=secrets/frontend.pem, own.key=secrets/frontend.key]
   - name: operator
-    files: [secrets/authority.pem, own.pem=secrets/operator.pem, own.key=secrets/operator.key, secrets/operator.token]
+    files: [secrets/ca.pem, own.pem=secrets/operator.pem, own.key=secrets/operator.key, secrets/operator.token]
   # This name stays the same, so the processes load changed tokens without a restart.
   - name: tokens
     files: [secrets/tokens.toml]
@@ -29,7 +29,7 @@ configMapGenerator:
     behavior: replace
     literals:
       - BAZAAR_URL=https://bazaar
-      - BAZAAR_TLS_AUTHORITY=/etc/bazaar-tls/authority.pem
+      - BAZAAR_TLS_CA=/etc/bazaar-tls/ca.pem
       - BAZAAR_TLS_CERTIFICATE=/etc/bazaar-tls/own.pem
       - BAZAAR_TLS_KEY=/etc/bazaar-tls/own.key
       - BAZAAR_TOKENS=/etc/bazaar-tokens/tokens.toml

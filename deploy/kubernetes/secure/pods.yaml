@@ -12,7 +12,7 @@ spec:
             - { name: BAZAAR_READY_URL, value: "https://localhost:16006" }
           # The pods of a set share one secret. Mounting single files hides the keys of the other replicas.
           volumeMounts:
-            - { name: tls, mountPath: /etc/bazaar-tls/authority.pem, subPath: authority.pem, readOnly: true }
+            - { name: tls, mountPath: /etc/bazaar-tls/ca.pem, subPath: ca.pem, readOnly: true }
             - { name: tls, mountPath: /etc/bazaar-tls/own.pem, subPathExpr: replica-$(BAZAAR_ORDER_ID).pem, readOnly: true }
             - { name: tls, mountPath: /etc/bazaar-tls/own.key, subPathExpr: replica-$(BAZAAR_ORDER_ID).key, readOnly: true }
       volumes:

@@ -79,12 +79,11 @@ async fn with_tls_only_the_catalog_and_operators_drop_stocks_and_a_monitor_gets_
     let directory = tempfile::tempdir().unwrap();
     let processes = [Frontend, Catalog, Replica(1), Operator, Monitor];
     certificates::write(directory.path(), processes).unwrap();
-    let [authority, certificate, key] = ["authority.pem", "{process}.pem", "{process}.key"]
-        .map(|name| directory.path().join(name).display().to_string());
+    let [ca, certificate, key] =
+        ["ca.pem", "{process}.pem", "{process}.key"].map(|name| directory.path().join(name).display().to_string());
     // The fakes have no TLS, so this frontend never gets ready. These routes do not need that.
-    let bazaar =
-        start(&format!("[tls]\nauthority = {authority:?}\ncertificate = {certificate:?}\nkey = {key:?}"), 0).await;
-    let config = TlsConfig { authority, certificate, key, public_certificate: None, public_key: None };
+    let bazaar = start(&format!("[tls]\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}"), 0).await;
+    let config = TlsConfig { ca, certificate, key, public_certificate: None, public_key: None };
     for process in processes {
         let client = Tls::load(Some(&config), process).unwrap().caller();
         let may_drop = matches!(process, Catalog | Operator);

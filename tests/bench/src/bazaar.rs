@@ -94,6 +94,6 @@ impl Bazaar {
     }
 
     pub fn target(&self) -> Result<Target> {
-        load::target(&self.cluster.url(), &Connector::load(self.cluster.certificate("authority.pem"), None)?)
+        load::target(&self.cluster.url(), &Connector::load(self.cluster.certificate("ca.pem"), None)?)
     }
 }

@@ -21,7 +21,7 @@ async fn start() -> Result<(Cluster, Bazaar)> {
     cluster.enable_tls_and_tokens()?;
     cluster.launch_all().await?;
     let urls = [1, 2].map(|number| cluster.url_of(Name::Frontend(number)));
-    let bazaar = Bazaar::builder(urls).authority(cluster.certificate("authority.pem")).token("test").build()?;
+    let bazaar = Bazaar::builder(urls).ca(cluster.certificate("ca.pem")).token("test").build()?;
     Ok((cluster, bazaar))
 }
 
@@ -118,7 +118,7 @@ async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<
     .await??;
     // Calls that begin together all wait for the choice of a frontend. Without retries, a wrong choice fails them.
     let fresh = Bazaar::builder([cluster.url_of(silent).as_str(), bazaar.url()]).token("test");
-    let fresh = fresh.authority(cluster.certificate("authority.pem")).build()?.retry_for(Duration::ZERO);
+    let fresh = fresh.ca(cluster.certificate("ca.pem")).build()?.retry_for(Duration::ZERO);
     try_join_all([(); 4].map(|()| fresh.get_order(order.number))).await?;
     cluster.signal(silent, "CONT")?;
 
@@ -203,7 +203,7 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     ensure!(bazaar.get_token().await?.name.as_deref() == Some("test") && bazaar.get_leader().await?.ready);
     bazaar.get_liveness().await?;
     ensure!(bazaar.get_description().await?["openapi"].is_string());
-    let stranger = Bazaar::builder([cluster.url()]).authority(cluster.certificate("authority.pem")).token("wrong");
+    let stranger = Bazaar::builder([cluster.url()]).ca(cluster.certificate("ca.pem")).token("wrong");
     let error = stranger.build()?.create_order(&new_key(), &trade).await.unwrap_err();
     ensure!(matches!(error, Error::Failed(_)) && error.kind() == Some(ErrorKind::Unauthenticated), "{error:?}");
     Ok(())

@@ -122,7 +122,7 @@ trade() {
 
 #[test]
 #[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
-fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() -> Result<()> {
+fn tokens_certificates_and_the_ca_are_replaced_while_a_client_trades() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let text = fs::read_to_string(project().join("docs/guides/security.md"))?;
     let [("TLS", tls), ("Tokens", tokens), ("Replace credentials", rotation)] = &sections(&text)?[..] else {

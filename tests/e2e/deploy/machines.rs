@@ -149,7 +149,7 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         {trust}
         {retire}
         cat $MACHINES/*/*.pid | cmp pids
-        curl --fail --cacert bundles/monitor/certs/authority.pem --cert $monitor.pem --key $monitor.key \
+        curl --fail --cacert bundles/monitor/certs/ca.pem --cert $monitor.pem --key $monitor.key \
           --remote-name https://10.0.0.2:{{8082,16026}}/metrics --remote-name https://10.0.0.1:8087/metrics
         ssh 10.0.0.2 'setpriv --reuid=bazaar --regid=bazaar --clear-groups bazaar backup - >/dev/null'
         exits 1 test -e $MACHINES/3/etc/bazaar/certs/operator.key

@@ -81,7 +81,7 @@ async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_
     ensure!(quantity().await? == LISTED_QUANTITY - 1, "nginx returned the quantity from before the trade");
     ensure!(get("/orders/by-key/first").await?.0 == 200, "nginx returned the answer from before the trade");
 
-    let stranger = Connector::load(cluster.certificate("authority.pem"), None)?.client_builder().build()?;
+    let stranger = Connector::load(cluster.certificate("ca.pem"), None)?.client_builder().build()?;
     let sale = json!({"name": "S1", "type": "sell", "quantity": 5000});
     for request in
         [stranger.post(format!("{url}/orders")).json(&sale), stranger.get(format!("{url}/orders/by-key/first"))]

@@ -23,7 +23,7 @@ async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() ->
 
     let directory = cluster.directory().join("prometheus");
     fs::create_dir_all(directory.join("bazaar"))?;
-    for file in ["authority.pem", "monitor.pem", "monitor.key"] {
+    for file in ["ca.pem", "monitor.pem", "monitor.key"] {
         fs::copy(cluster.certificate(file), directory.join("bazaar").join(file))?;
     }
     fs::copy(project().join("deploy/monitoring/alerts.yml"), directory.join("alerts.yml"))?;

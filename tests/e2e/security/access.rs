@@ -261,7 +261,7 @@ fn connectors(cluster: &Cluster, settings: Settings) -> Result<Vec<(Certificate,
             (Operator, files(cluster, "operator")),
             (Monitor, files(cluster, "monitor")),
         ] {
-            all.push((certificate, Connector::load(cluster.certificate("authority.pem"), files)?));
+            all.push((certificate, Connector::load(cluster.certificate("ca.pem"), files)?));
         }
     }
     Ok(all)

@@ -55,7 +55,7 @@ async fn a_cluster_with_tls_survives_a_failover_and_renewed_certificates() -> Re
     cluster.kill(Name::Replica(killed));
     clients.trade_more().await?;
     let records = clients.stop().await?;
-    // Replaces all certificates, but not the authority, while the processes run.
+    // Replaces all certificates, but not the CA, while the processes run.
     cluster.make_certificates("renew")?;
     for name in cluster.names().filter(|name| *name != Name::Replica(killed)) {
         cluster.signal(name, "HUP")?;
@@ -73,9 +73,9 @@ async fn a_cluster_with_tls_survives_a_failover_and_renewed_certificates() -> Re
 #[tokio::test]
 async fn connections_without_the_right_certificate_are_rejected() -> Result<()> {
     let cluster = Cluster::start_with_tls(1, "").await?;
-    let authority = cluster.certificate("authority.pem");
+    let ca = cluster.certificate("ca.pem");
     // In TLS 1.3 the client's handshake succeeds before the server rejects it, so only the first read fails.
-    let anonymous = Connector::load(authority.clone(), None)?;
+    let anonymous = Connector::load(ca.clone(), None)?;
     for address in inner_addresses(&cluster)? {
         let stream = TcpStream::connect(&address).await?;
         let mut stream = anonymous.to_host(stream, "127.0.0.1").await?;
@@ -88,18 +88,18 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     }
     // A frontend may read the Raft state, but not change members or take the catalog's lease.
     let frontend = (cluster.certificate("frontend.pem"), cluster.certificate("frontend.key"));
-    let frontend = Connector::load(authority, Some(frontend))?.client_builder().build()?;
+    let frontend = Connector::load(ca, Some(frontend))?.client_builder().build()?;
     let transfer = frontend.post(format!("{}/admin/transfer", cluster.admin_url(1))).body("{\"to\":2}").send().await?;
     read_error(transfer, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
     let read = frontend.get(format!("{}/admin/raft", cluster.admin_url(1))).send().await?;
     ensure!(read.status() == 200, "{}", read.status());
     let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
     read_error(link, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
-    // Clients need no certificate, but must know the authority.
+    // Clients need no certificate, but must know the CA.
     let without = bazaar_runtime::security::tls::http_client().build()?;
     check_reason(&format!("{:?}", without.get(format!("{}/stocks/S1", cluster.url())).send().await), "UnknownIssuer")?;
     let url = cluster.url();
-    // In a directory without a configuration that names the authority.
+    // In a directory without a configuration that names the CA.
     let mut query = Command::new(binary("bazaar"));
     let output = query.args(["query", "S1", "--url", &url]).current_dir(cluster.data(Name::Catalog)).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
@@ -171,7 +171,7 @@ async fn the_catalog_cannot_trade_and_no_process_can_pose_as_another() -> Result
     for (sender, own, foreign) in [(Identity::Frontend, &trade, None), (Identity::Catalog, &removal, Some(&trade))] {
         let name = if sender == Identity::Frontend { "frontend" } else { "catalog" };
         let files = (cluster.certificate(&format!("{name}.pem")), cluster.certificate(&format!("{name}.key")));
-        let connector = Connector::load(cluster.certificate("authority.pem"), Some(files))?;
+        let connector = Connector::load(cluster.certificate("ca.pem"), Some(files))?;
         let dial = async |claimed| {
             let mut dialer = Dialer::new(connector.clone(), claimed, Identity::Replica(leader), address.clone());
             dialer.dial(ClientHello { wants_status: false }, None).await

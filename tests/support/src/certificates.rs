@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
-/// Writes `authority.pem` into `directory`, and `NAME.pem` and `NAME.key` for each process, such as `replica-1`.
+/// Writes `ca.pem` into `directory`, and `NAME.pem` and `NAME.key` for each process, such as `replica-1`.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -13,7 +13,7 @@ pub fn write(directory: &Path, processes: impl IntoIterator<Item: ToString>) -> 
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    fs::write(directory.join("authority.pem"), params.self_signed(&key)?.pem())?;
+    fs::write(directory.join("ca.pem"), params.self_signed(&key)?.pem())?;
     let issuer = Issuer::new(params, key);
     for process in processes {
         let (name, key) = (process.to_string(), KeyPair::generate()?);

@@ -91,17 +91,17 @@ impl AccessArgs {
     }
 
     /// Loads the TLS files. A file that a flag names takes precedence over the one in `in_config`. TLS is off if
-    /// neither names a certificate authority.
+    /// neither names a CA.
     fn connector(&self, in_config: Option<TlsConfig>) -> Result<Connector> {
         let certified_key = match (&self.certificate, &self.certificate_key) {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
             (None, None) => in_config.as_ref().and_then(operator_key),
             _ => bail!(CliError::new(Exit::Usage, "--certificate and --certificate-key must be given together")),
         };
-        match self.ca.clone().or(in_config.map(|tls| tls.authority)) {
-            Some(authority) => Connector::load(authority, certified_key),
+        match self.ca.clone().or(in_config.map(|tls| tls.ca)) {
+            Some(ca) => Connector::load(ca, certified_key),
             None if certified_key.is_some() => {
-                bail!(CliError::new(Exit::Usage, "--certificate also needs --ca, the authority to trust"))
+                bail!(CliError::new(Exit::Usage, "--certificate also needs --ca, the CA to trust"))
             }
             None => Ok(Connector::default()),
         }

@@ -59,14 +59,14 @@ impl Target {
     /// Describes the server at `url`. `connector` is used only if that begins with `https`.
     ///
     /// # Errors
-    /// If the URL has no host, or needs TLS and `connector` has no certificate authority.
+    /// If the URL has no host, or needs TLS and `connector` has no CA.
     pub fn new(url: &str, connector: &Connector) -> Result<Self> {
         let parsed = Url::parse(url)?;
         let host = parsed.host_str().with_context(|| format!("invalid URL '{url}': it has no host; check --url"))?;
         let address = format!("{host}:{}", parsed.port_or_known_default().unwrap_or(80));
         let connector = match parsed.scheme() {
             "https" if connector.is_on() => connector.clone(),
-            "https" => bail!("{url} uses TLS; set its certificate authority with --ca"),
+            "https" => bail!("{url} uses TLS; set its CA with --ca"),
             _ => Connector::default(),
         };
         let headers = HeaderMap::from_iter([(HOST, address.parse()?)]);

@@ -40,7 +40,7 @@ impl Credentials {
     /// `{process}` with its own name.
     pub(super) fn server_arguments(&self) -> impl Iterator<Item = OsString> {
         let files = [
-            ("--tls-authority", "authority.pem"),
+            ("--tls-ca", "ca.pem"),
             ("--tls-certificate", "{process}.pem"),
             ("--tls-key", "{process}.key"),
             ("--tokens", TOKENS_FILE),
@@ -53,7 +53,7 @@ impl Credentials {
         let file = self.file(TOKEN_FILE);
         let token = fs::read_to_string(&file).with_context(|| format!("cannot read the token in {file}"))?;
         Ok(AccessArgs {
-            ca: Some(self.file("authority.pem")),
+            ca: Some(self.file("ca.pem")),
             certificate: Some(self.file("operator.pem")),
             certificate_key: Some(self.file("operator.key")),
             token: Some(token.trim().to_owned()),

@@ -504,7 +504,7 @@ impl LocalCluster {
             }
             bail!(did_not_start(name, &self.directory));
         };
-        // Ask a frontend on its admin listener, because the public one may have a certificate of another authority.
+        // Ask a frontend on its admin listener, because the public one may have a certificate of another CA.
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
         let url = self.url_of(name, listener, config).await?;
         let Err(failure) = ready(self.context.frontend.caller(), &url).await else { return Ok(None) };

@@ -71,7 +71,7 @@ pub struct Health {
     /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that it hears.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
-    /// One of the warnings, if this replica and a process that it hears have different tokens, authorities or settings.
+    /// One of the warnings, if this replica and a process that it hears have different tokens, ca_certificates or settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disagreement: Option<String>,
     /// On the leader: whether it refuses new writes because disks are nearly full.

@@ -262,7 +262,7 @@ impl RaftTuning {
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
     /// The CA certificates that all processes trust.
-    pub authority: String,
+    pub ca: String,
     /// The certificate of the process, followed by intermediate certificates.
     pub certificate: String,
     pub key: String,
@@ -274,7 +274,7 @@ pub struct TlsConfig {
 impl TlsConfig {
     /// All file paths in this section, so that the caller can resolve them.
     pub fn files_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let own = [&mut self.authority, &mut self.certificate, &mut self.key];
+        let own = [&mut self.ca, &mut self.certificate, &mut self.key];
         own.into_iter().chain(&mut self.public_certificate).chain(&mut self.public_key)
     }
 }

@@ -11,8 +11,8 @@ use clap::{Args, Command, FromArgMatches};
 #[derive(Debug, Clone, Default, Args)]
 pub struct SecurityArgs {
     /// CA certificates that all processes trust. TLS also needs --tls-certificate and --tls-key.
-    #[arg(long, env = "BAZAAR_TLS_AUTHORITY", value_name = "FILE")]
-    pub tls_authority: Option<String>,
+    #[arg(long, env = "BAZAAR_TLS_CA", value_name = "FILE")]
+    pub tls_ca: Option<String>,
     /// Certificate of this process.
     #[arg(long, env = "BAZAAR_TLS_CERTIFICATE", value_name = "FILE")]
     pub tls_certificate: Option<String>,
@@ -56,31 +56,29 @@ impl SecurityArgs {
     }
 
     /// Merges the TLS arguments with the settings of the configuration file; the arguments win. Fails if only some of
-    /// authority, certificate and key are set.
+    /// ca, certificate and key are set.
     fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
-        let (authority, certificate, key, public) = match in_file {
+        let (ca, certificate, key, public) = match in_file {
             Some(tls) => {
                 let public = tls.public_certificate.zip(tls.public_key);
-                (Some(tls.authority), Some(tls.certificate), Some(tls.key), public)
+                (Some(tls.ca), Some(tls.certificate), Some(tls.key), public)
             }
             None => (None, None, None, None),
         };
         let override_file = |given: &Option<String>, in_file| given.clone().or(in_file);
         let public = self.tls_public_certificate.clone().zip(self.tls_public_key.clone()).or(public);
         let files = (
-            override_file(&self.tls_authority, authority),
+            override_file(&self.tls_ca, ca),
             override_file(&self.tls_certificate, certificate),
             override_file(&self.tls_key, key),
         );
         let (public_certificate, public_key) = public.unzip();
         match files {
-            (Some(authority), Some(certificate), Some(key)) => {
-                Ok(Some(TlsConfig { authority, certificate, key, public_certificate, public_key }))
+            (Some(ca), Some(certificate), Some(key)) => {
+                Ok(Some(TlsConfig { ca, certificate, key, public_certificate, public_key }))
             }
             (None, None, None) if public_certificate.is_none() => Ok(None),
-            _ => bail!(
-                "incomplete TLS settings; set --tls-authority, --tls-certificate and --tls-key, or the section [tls]"
-            ),
+            _ => bail!("incomplete TLS settings; set --tls-ca, --tls-certificate and --tls-key, or the section [tls]"),
         }
     }
 }
@@ -127,7 +125,7 @@ mod tests {
         Ok(config)
     }
 
-    const TLS: &str = "[tls]\nauthority = \"a.pem\"\ncertificate = \"/c.pem\"\nkey = \"{process}.key\"";
+    const TLS: &str = "[tls]\nca = \"a.pem\"\ncertificate = \"/c.pem\"\nkey = \"{process}.key\"";
 
     #[test]
     fn paths_are_relative_to_the_configuration_and_arguments_override_it() {
@@ -135,7 +133,7 @@ mod tests {
         let given = SecurityArgs { tls_key: Some("own.key".into()), ..SecurityArgs::default() };
         let config = applied(&given, &more).unwrap();
         let tls = config.tls.unwrap();
-        assert_eq!((tls.authority.as_str(), tls.certificate.as_str()), ("/etc/bazaar/a.pem", "/c.pem"));
+        assert_eq!((tls.ca.as_str(), tls.certificate.as_str()), ("/etc/bazaar/a.pem", "/c.pem"));
         assert_eq!((tls.key.as_str(), tls.public_certificate), ("own.key", None));
         assert_eq!(config.auth.unwrap().tokens, "/etc/bazaar/tokens.toml");
         let given = SecurityArgs { tokens: Some("t.toml".into()), ..SecurityArgs::default() };
@@ -146,7 +144,7 @@ mod tests {
     #[test]
     fn arguments_can_enable_tls_but_must_be_complete() {
         let file = |name: &str| Some(name.to_owned());
-        let half = SecurityArgs { tls_authority: file("a"), tls_key: file("k"), ..SecurityArgs::default() };
+        let half = SecurityArgs { tls_ca: file("a"), tls_key: file("k"), ..SecurityArgs::default() };
         assert!(applied(&half, "").unwrap_err().to_string().contains("incomplete"));
         let public =
             SecurityArgs { tls_public_certificate: file("c"), tls_public_key: file("k"), ..SecurityArgs::default() };

@@ -24,7 +24,7 @@ pub enum Topic {
     Holds,
     /// Two processes disagree about the history of the cluster.
     Cluster,
-    /// Two machines have different tokens, authorities or settings.
+    /// Two machines have different tokens, ca_certificates or settings.
     Disagreement,
     Backup,
 }

@@ -32,7 +32,7 @@ impl Directory {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        fs::write(dir.path().join("authority.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(dir.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
@@ -63,7 +63,7 @@ impl Directory {
 
     fn config(&self) -> TlsConfig {
         TlsConfig {
-            authority: self.file("authority.pem"),
+            ca: self.file("ca.pem"),
             certificate: self.file("{process}.pem"),
             key: self.file("{process}.key"),
             public_certificate: None,
@@ -72,7 +72,7 @@ impl Directory {
     }
 
     fn connector(&self, pair: Option<(String, String)>) -> Connector {
-        Connector::load(self.file("authority.pem"), pair).unwrap()
+        Connector::load(self.file("ca.pem"), pair).unwrap()
     }
 }
 
@@ -134,7 +134,7 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     let refused = publish(&frontend).await;
     assert!(matches!(refused, Err(CallError::Api(error)) if error.outcome == Some(CommitStatus::NotApplied)));
     for stranger in ["shop.example", "replica-01.bazaar.internal", "replica-1.bazaar.internal.shop.example"] {
-        // The handshake succeeds, because the authority has signed the certificate. Then the server hangs up.
+        // The handshake succeeds, because the CA has signed the certificate. Then the server hangs up.
         let error = CallError::from(get_path(&of(stranger), &served, "/look").await.unwrap_err());
         assert!(matches!(error, CallError::Broken(_)), "{stranger}: {error:?}");
     }
@@ -158,7 +158,7 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
         assert_eq!(format!("{error:?}"), format!("{of_http_client:?}"));
         errors.push(error);
     }
-    // The two authorities have the same name, so a foreign certificate looks like one with a wrong signature.
+    // The two CAs have the same name, so a foreign certificate looks like one with a wrong signature.
     let reasons =
         ["AlertReceived(CertificateRequired)", "AlertReceived(DecryptError)", "InvalidCertificate(BadSignature)"];
     let found: Vec<_> = errors.iter().map(|error| format!("{error:?}")).collect();
@@ -291,7 +291,7 @@ async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one
     let served = served(&directory).await;
     let connector = directory.connector(Some(directory.sign("operator", &["operator.bazaar.internal"])));
     directory.sign_until(2_001, "catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
-    for foreign in [&[][..], &["catalog.pem", "catalog.key"], &["authority.pem"]] {
+    for foreign in [&[][..], &["catalog.pem", "catalog.key"], &["ca.pem"]] {
         for file in foreign {
             fs::copy(other.file(file), directory.file(file)).unwrap();
         }
@@ -309,7 +309,7 @@ async fn errors_name_the_wrong_file() {
     assert!(refused(Identity::Catalog).contains("is not for this process (catalog.bazaar.internal)"));
     directory.sign("replica-1", &["replica-1.bazaar.internal", "replica-2.bazaar.internal"]);
     assert!(refused(Identity::Replica(1)).contains("is not for this process"), "it names two processes");
-    fs::write(directory.file("authority.pem"), "").unwrap();
+    fs::write(directory.file("ca.pem"), "").unwrap();
     directory.sign_catalog();
     assert!(refused(Identity::Catalog).contains("no certificate in"));
 }

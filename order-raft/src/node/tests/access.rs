@@ -54,7 +54,7 @@ impl Guarded {
         let file = |name: &str| directory.path().join(name).display().to_string();
         certificates::write(directory.path(), PROCESSES.into_iter().chain([Replica(LEADER)])).unwrap();
         let config = TlsConfig {
-            authority: file("authority.pem"),
+            ca: file("ca.pem"),
             certificate: file("{process}.pem"),
             key: file("{process}.key"),
             public_certificate: None,

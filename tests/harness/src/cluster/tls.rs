@@ -21,12 +21,8 @@ impl Cluster {
     /// Creates certificates for the processes in the configuration. Call it before any process starts.
     pub fn enable_tls(&mut self) -> Result<()> {
         self.make_certificates("init")?;
-        let [authority, certificate, key] =
-            ["authority.pem", "{process}.pem", "{process}.key"].map(|file| format!("certs/{file}"));
-        write!(
-            self.extra_config,
-            "\n[tls]\nauthority = \"{authority}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\""
-        )?;
+        let [ca, certificate, key] = ["ca.pem", "{process}.pem", "{process}.key"].map(|file| format!("certs/{file}"));
+        write!(self.extra_config, "\n[tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"")?;
         self.write_config(&REPLICAS)?;
         self.uses_tls = true;
         self.send_token(None)
@@ -36,7 +32,7 @@ impl Cluster {
     pub(crate) fn send_token(&mut self, token: Option<&'static str>) -> Result<()> {
         self.token = token;
         let operator = (self.certificate("operator.pem"), self.certificate("operator.key"));
-        let connector = Connector::load(self.certificate("authority.pem"), Some(operator))?;
+        let connector = Connector::load(self.certificate("ca.pem"), Some(operator))?;
         let mut headers = HeaderMap::new();
         if let Some(token) = token {
             headers.insert(AUTHORIZATION, format!("Bearer {token}").parse()?);

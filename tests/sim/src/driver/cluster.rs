@@ -140,7 +140,7 @@ impl<'a> Cluster<'a> {
         ensure!(code == 0, "cannot create the certificates: {output}");
         let operator = ("certs/operator.pem".into(), "certs/operator.key".into());
         let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {TOKEN}").parse()?)]);
-        let client = Connector::load("certs/authority.pem".into(), Some(operator))?.client_builder();
+        let client = Connector::load("certs/ca.pem".into(), Some(operator))?.client_builder();
         let nodes = (1..=size + 1).map(Node::Replica).chain([Node::Catalog]).chain(FRONTENDS);
         Ok(Self {
             context,
@@ -320,7 +320,7 @@ frontend.public = '{frontend}:8080'
 frontend.internal = '{frontend}:8081'
 frontend.admin = '{frontend}:8082'
 catalog.service = '{}:8080'
-tls = {{ authority = 'certs/authority.pem', certificate = 'certs/{{process}}.pem', key = 'certs/{{process}}.key' }}
+tls = {{ ca = 'certs/ca.pem', certificate = 'certs/{{process}}.pem', key = 'certs/{{process}}.key' }}
 auth.tokens = 'tokens.toml'
 ",
         Node::Catalog.host().ip()

@@ -7,31 +7,31 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::{Stream, authority::Authority, client_config, http_client, http_client_with, reloading_key::ReloadingKey};
+use super::{Stream, ca::Ca, client_config, http_client, http_client_with, reloading_key::ReloadingKey};
 
 /// The TLS settings for outgoing connections. The default value uses plain TCP. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct Connector(Option<Arc<ClientConfig>>);
 
 impl Connector {
-    /// Creates a connector that verifies servers against `authority`, and presents the certificate `own` if there is
+    /// Creates a connector that verifies servers against `ca`, and presents the certificate `own` if there is
     /// one.
-    pub(super) fn of(authority: &Arc<Authority>, own: Option<&Arc<ReloadingKey>>) -> Self {
+    pub(super) fn of(ca: &Arc<Ca>, own: Option<&Arc<ReloadingKey>>) -> Self {
         // rustls calls every custom verifier "dangerous". Ours does the standard checks, with CA certificates that can
         // be reloaded.
-        let config = client_config().dangerous().with_custom_certificate_verifier(Arc::clone(authority) as _);
+        let config = client_config().dangerous().with_custom_certificate_verifier(Arc::clone(ca) as _);
         Self(Some(Arc::new(match own {
             Some(key) => config.with_client_cert_resolver(Arc::clone(key) as _),
             None => config.with_no_client_auth(),
         })))
     }
 
-    /// Creates a connector for a program without listeners, such as `bazaar`. `authority` is the path of the CA
+    /// Creates a connector for a program without listeners, such as `bazaar`. `ca` is the path of the CA
     /// certificates. `pair` holds the paths of a certificate and its key, for servers that require a client
     /// certificate.
-    pub fn load(authority: String, pair: Option<(String, String)>) -> Result<Self> {
+    pub fn load(ca: String, pair: Option<(String, String)>) -> Result<Self> {
         let pair = pair.map(|(certificate, key)| ReloadingKey::load(certificate, key, None)).transpose()?.map(Arc::new);
-        Ok(Self::of(&Arc::new(Authority::load(authority)?), pair.as_ref()))
+        Ok(Self::of(&Arc::new(Ca::load(ca)?), pair.as_ref()))
     }
 
     /// Whether connections use TLS.

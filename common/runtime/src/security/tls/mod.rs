@@ -14,7 +14,7 @@
 //! - [`Tls::public`] creates a listener for the customers of the shop, who present no certificate.
 //! - [`Tls::connector`] opens connections to other processes, and presents the certificate of this process.
 //!
-//! At every handshake, rustls asks `authority.rs` to verify the peer, and `reloading_key.rs` for the certificate to
+//! At every handshake, rustls asks `ca.rs` to verify the peer, and `reloading_key.rs` for the certificate to
 //! present. Both reload their files when the files change. [`expiry`] warns 30 days before a certificate expires. This
 //! module only establishes who a peer is. `http/access.rs` decides which requests that peer may make.
 //!
@@ -36,7 +36,7 @@
 //!
 //! Begin reading at [`Tls::load`], and continue with `Files::reload`.
 
-mod authority;
+mod ca;
 mod client;
 pub mod expiry;
 pub mod hosts;
@@ -61,7 +61,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use self::{authority::Authority, reloading_key::ReloadingKey};
+use self::{ca::Ca, reloading_key::ReloadingKey};
 pub use self::{
     client::Connector,
     identity::{Identity, Peer},
@@ -118,7 +118,7 @@ pub struct Tls {
 /// The certificates and keys of a process. Each file is reloaded when it changes.
 #[derive(Debug)]
 struct Files {
-    authority: Arc<Authority>,
+    ca: Arc<Ca>,
     /// The pair for internal listeners and for outgoing connections.
     own: Arc<ReloadingKey>,
     /// The pair for public listeners. It is the same as `own`, unless the configuration names a public certificate.
@@ -142,8 +142,7 @@ impl Tls {
             (Some(certificate), Some(key)) => Arc::new(ReloadingKey::load(file(certificate), file(key), None)?),
             _ => Arc::clone(&own),
         };
-        let files =
-            Arc::new(Files { authority: Arc::new(Authority::load(file(&config.authority))?), own, public, hosts });
+        let files = Arc::new(Files { ca: Arc::new(Ca::load(file(&config.ca))?), own, public, hosts });
         files.warn_if_rejected();
         reload::keep_fresh(&files, Files::reload).context("cannot install the handler for SIGHUP")?;
         Ok(Self { files: Some(files), names: ClusterNames::default() })
@@ -182,7 +181,7 @@ impl Tls {
     /// A listener for processes and operators. With TLS, clients need a certificate signed by the CA.
     pub fn internal(&self, listener: TcpListener) -> Listener {
         let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
-        let verifier = Arc::clone(&files.authority);
+        let verifier = Arc::clone(&files.ca);
         let config = without_resumption(server_config().with_client_cert_verifier(verifier), &files.own);
         Listener::with_tls(listener, TlsAcceptor { config, identifies_peers: true })
     }
@@ -197,7 +196,7 @@ impl Tls {
     /// Opens connections to other processes.
     pub fn connector(&self) -> Connector {
         let Some(files) = &self.files else { return Connector::default() };
-        Connector::of(&files.authority, Some(&files.own))
+        Connector::of(&files.ca, Some(&files.own))
     }
 }
 
@@ -205,23 +204,23 @@ impl Files {
     /// Reloads the CA certificates, the certificate of this process and the public certificate, if their files have
     /// changed. A new file that is invalid, or that would lock this process out, is ignored with a warning.
     fn reload(&self) {
-        self.authority.reload(&self.own.current().cert);
-        self.own.reload(|chain| self.authority.check(chain));
+        self.ca.reload(&self.own.current().cert);
+        self.own.reload(|chain| self.ca.check(chain));
         if !Arc::ptr_eq(&self.own, &self.public) {
-            // Only the clients know the authority of the public certificate, so only its dates can be checked here.
+            // Only the clients know the CA of the public certificate, so only its dates can be checked here.
             self.public.reload(|chain| expiry::check_period(&chain[0]));
         }
         self.warn_if_rejected();
     }
 
-    /// Sets a warning if the authority rejects the certificate of this process, or if it is for other hosts. Clears the
+    /// Sets a warning if the CA rejects the certificate of this process, or if it is for other hosts. Clears the
     /// warning otherwise.
     ///
     /// A process starts even with a rejected certificate. The cause may be a wrong clock, and the operator can also
     /// replace the files while the process runs.
     fn warn_if_rejected(&self) {
         let chain = &self.own.current().cert;
-        let rejection = self.authority.check(chain).and_then(|()| hosts::require(&chain[0], &self.hosts)).err();
+        let rejection = self.ca.check(chain).and_then(|()| hosts::require(&chain[0], &self.hosts)).err();
         let text = |error| format!("other processes will reject the certificate of this one: {error:#}");
         warnings::set(Topic::Certificate, "own", rejection.map(text));
     }

@@ -16,33 +16,33 @@ use x509_parser::parse_x509_certificate;
 use super::Subject;
 use bazaar_runtime::security::tls::hosts::names_of;
 
-/// The common name of every authority that this program creates. Only their keys tell two authorities apart.
+/// The common name of every ca that this program creates. Only their keys tell two CAs apart.
 const NAME: &str = "stock bazaar authority";
-const AUTHORITY_DAYS: u32 = 3_650;
+const CA_DAYS: u32 = 3_650;
 /// Certificates become valid this long before they are created, for machines whose clocks are behind.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// A certificate authority with its private key.
+/// A CA with its private key.
 pub(crate) struct Issuer {
     params: CertificateParams,
     key: KeyPair,
 }
 
 impl Issuer {
-    /// Creates an authority with a new key.
+    /// Creates a CA with a new key.
     pub(crate) fn new() -> Result<Self> {
         Self::of(KeyPair::generate().context("cannot generate a key")?)
     }
 
-    /// Loads an authority from its private key in PEM format. The key is enough, because all our authorities have the
+    /// Loads a CA from its private key in PEM format. The key is enough, because all our ca_certificates have the
     /// same name and settings.
     pub(crate) fn of_key(pem: &str) -> Result<Self> {
-        Self::of(KeyPair::from_pem(pem).context("invalid key of the authority")?)
+        Self::of(KeyPair::from_pem(pem).context("invalid key of the CA")?)
     }
 
-    /// Loads an authority from its private `key` in PEM format, in order to sign with it. Fails unless the file
-    /// `trusted` has the certificate of that authority, because no process would accept its signatures.
+    /// Loads a CA from its private `key` in PEM format, in order to sign with it. Fails unless the file
+    /// `trusted` has the certificate of that CA, because no process would accept its signatures.
     pub(crate) fn trusted_by(key: &str, trusted: &Path) -> Result<Self> {
         let shown = trusted.display();
         let issuer = Self::of_key(key)?;
@@ -50,36 +50,36 @@ impl Issuer {
         let certificates = pem::parse_many(text).with_context(|| format!("invalid certificate in {shown}"))?;
         ensure!(
             certificates.iter().any(|certificate| issuer.owns(certificate.contents())),
-            "{} is not the key of an authority in {shown}, so no process would accept what it signs; put the \
+            "{} is not the key of a CA in {shown}, so no process would accept what it signs; put the \
              right key back",
-            super::AUTHORITY_KEY
+            super::CA_KEY
         );
         Ok(issuer)
     }
 
-    /// Creates the authority that has this private key, with the name and the settings that all our authorities share.
+    /// Creates the CA that has this private key, with the name and the settings that all our ca_certificates share.
     fn of(key: KeyPair) -> Result<Self> {
-        let mut params = params(NAME, Vec::new(), AUTHORITY_DAYS)?;
-        // The authority cannot sign other authorities.
+        let mut params = params(NAME, Vec::new(), CA_DAYS)?;
+        // The CA cannot sign other CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(Self { params, key })
     }
 
-    /// Whether a certificate in DER format has the public key of this authority.
+    /// Whether a certificate in DER format has the public key of this CA.
     pub(crate) fn owns(&self, certificate: &[u8]) -> bool {
         parse_x509_certificate(certificate)
             .is_ok_and(|(_, parsed)| parsed.public_key().subject_public_key.data == self.key.public_key_raw())
     }
 
-    /// The private key of the authority, in PEM format.
+    /// The private key of the CA, in PEM format.
     pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
-    /// Creates a self-signed certificate of the authority, in PEM format.
+    /// Creates a self-signed certificate of the CA, in PEM format.
     pub(crate) fn certificate_pem(&self) -> Result<String> {
-        Ok(self.params.self_signed(&self.key).context("cannot sign the authority's certificate")?.pem())
+        Ok(self.params.self_signed(&self.key).context("cannot sign the CA's certificate")?.pem())
     }
 
     /// Returns a new certificate and its key, in PEM format.

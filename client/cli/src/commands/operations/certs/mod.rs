@@ -1,4 +1,4 @@
-//! `bazaar certs`: a certificate authority for the processes of a configuration.
+//! `bazaar certs`: a CA for the processes of a configuration.
 //!
 //! With TLS, every process needs a certificate that names its role, such as `replica-2`, and the hosts at which others
 //! reach it. This command derives those names from the configuration, so that an operator needs no other tool. It only
@@ -7,19 +7,19 @@
 //! # How the parts work together
 //!
 //! `subjects` lists who gets a certificate: the frontends, the catalog, each replica, the operator and the monitor.
-//! `issue` signs the certificates, and `files` writes them. `rotate` replaces the authority itself, and `show`
+//! `issue` signs the certificates, and `files` writes them. `rotate` replaces the CA itself, and `show`
 //! lists the expiry dates. `bazaar setup` and `bazaar cluster start --secure` use the same code.
 //!
 //! # Invariants
 //!
 //! - `init` never overwrites a file.
-//! - `renew` keeps the hosts of the old certificates, and signs only with an authority that `authority.pem` contains.
+//! - `renew` keeps the hosts of the old certificates, and signs only with a CA that `ca.pem` contains.
 //! - All new files are written in full before the first old file is replaced.
 //!
-//! # Example: replacing the authority A with B
+//! # Example: replacing the CA A with B
 //!
 //! ```text
-//! command         authority.pem trusts   the certificates are signed by
+//! command         ca.pem trusts   the certificates are signed by
 //! init            A                      A
 //! rotate trust    A and B                A
 //! rotate sign     A and B                B
@@ -53,8 +53,8 @@ use crate::{
     output::{Report, advice},
 };
 
-pub(super) const AUTHORITY: &str = "authority.pem";
-pub(super) const AUTHORITY_KEY: &str = "authority.key";
+pub(super) const CA: &str = "ca.pem";
+pub(super) const CA_KEY: &str = "ca.key";
 pub(super) const DAYS_DEFAULT: u32 = 365;
 
 const EXAMPLES: &str = "\
@@ -62,8 +62,8 @@ Examples:
   bazaar certs init --dir certs                     certificates for the addresses in the configuration
   bazaar certs init --host shop.example             also valid for this host name
   bazaar certs show                                 list certificates with their expiry
-  bazaar certs renew                                replace all keys and certificates, keep the authority
-  bazaar certs rotate trust                         begin to replace the authority
+  bazaar certs renew                                replace all keys and certificates, keep the CA
+  bazaar certs rotate trust                         begin to replace the CA
 
 For several machines, 'bazaar setup' creates and renews the certificates.";
 
@@ -100,13 +100,13 @@ pub struct CertsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertsAction {
-    /// Create an authority, and a key and certificate for every process, for operators and for monitoring.
+    /// Create a CA, and a key and certificate for every process, for operators and for monitoring.
     #[command(after_help = INIT_EXAMPLES)]
     Init(IssueArgs),
-    /// Replace all keys and certificates, signed by the same authority.
+    /// Replace all keys and certificates, signed by the same CA.
     #[command(after_help = RENEW_EXAMPLES)]
     Renew(IssueArgs),
-    /// Replace the authority while clients trade, in three steps.
+    /// Replace the CA while clients trade, in three steps.
     #[command(after_help = ROTATE_EXAMPLES)]
     Rotate {
         /// What to do now.
@@ -133,7 +133,7 @@ pub struct IssueArgs {
     /// Additional host name or IP address of the processes. Can be repeated.
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
-    /// Days until the certificates expire. The authority is valid for ten years.
+    /// Days until the certificates expire. The CA is valid for ten years.
     #[arg(long, default_value_t = DAYS_DEFAULT, value_name = "DAYS")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=3_650))]
     pub days: u32,
@@ -158,7 +158,7 @@ impl Subject {
     }
 }
 
-/// Runs `bazaar certs`: creates, renews or lists the certificates, or takes one step of replacing the authority.
+/// Runs `bazaar certs`: creates, renews or lists the certificates, or takes one step of replacing the CA.
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
         CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
@@ -169,12 +169,12 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
         CertsAction::Renew(args) => context.printer.print(&renew(&context.cluster()?, args)?),
         CertsAction::Rotate { step, args } => {
             let config = context.cluster()?;
-            step.apply(&args.directory.dir.join(AUTHORITY_KEY), &args.directory.dir.join(AUTHORITY))?;
+            step.apply(&args.directory.dir.join(CA_KEY), &args.directory.dir.join(CA))?;
             match step {
                 rotate::Step::Sign => context.printer.print(&renew(&config, args)?),
                 _ => show::run(context, &args.directory.dir)?,
             }
-            step.finish(&args.directory.dir.join(AUTHORITY_KEY))?;
+            step.finish(&args.directory.dir.join(CA_KEY))?;
             crate::output::terminal::print_note(step.advice());
         }
         CertsAction::Show(args) => show::run(context, &args.dir)?,
@@ -182,13 +182,13 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     Ok(())
 }
 
-/// Gives every process of the configuration a new certificate. Creates the authority if `dir` has none.
+/// Gives every process of the configuration a new certificate. Creates the CA if `dir` has none.
 pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
     // loopback, so make the certificates valid for the loopback names too.
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
     let args = IssueArgs { directory: DirectoryArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
-    if dir.join(AUTHORITY_KEY).exists() {
+    if dir.join(CA_KEY).exists() {
         renew(config, &args)?;
     } else {
         init(config, &args)?;
@@ -196,7 +196,7 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether `init` has nothing left to do: the authority exists, and every subject has a key and a certificate for all
+/// Whether `init` has nothing left to do: the CA exists, and every subject has a key and a certificate for all
 /// its hosts.
 fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
     let dir = &args.directory.dir;
@@ -205,38 +205,32 @@ fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
         names.is_ok_and(|names| names.is_superset(&subject.hosts))
             && dir.join(format!("{}.key", subject.identity)).exists()
     };
-    dir.join(AUTHORITY).exists() && subjects(config, &args.hosts).iter().all(exists)
+    dir.join(CA).exists() && subjects(config, &args.hosts).iter().all(exists)
 }
 
-/// Creates an authority, and a key and a certificate for every subject. Fails if one of the files exists.
+/// Creates a CA, and a key and a certificate for every subject. Fails if one of the files exists.
 fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let subjects = subjects(config, &args.hosts);
-    if dir.join(AUTHORITY_KEY).exists() {
-        bail!(
-            "{} already has an authority; replace its certificates with: {}",
-            dir.display(),
-            advice::command("certs renew")
-        );
+    if dir.join(CA_KEY).exists() {
+        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), advice::command("certs renew"));
     }
     let issuer = Issuer::new()?;
-    let authority = [
-        NewFile::secret(dir.join(AUTHORITY_KEY), issuer.key_pem()),
-        NewFile::public(dir.join(AUTHORITY), issuer.certificate_pem()?),
-    ];
-    let files: Vec<NewFile> = authority.into_iter().chain(issue_all(&issuer, dir, &subjects, args.days)?).collect();
+    let ca =
+        [NewFile::secret(dir.join(CA_KEY), issuer.key_pem()), NewFile::public(dir.join(CA), issuer.certificate_pem()?)];
+    let files: Vec<NewFile> = ca.into_iter().chain(issue_all(&issuer, dir, &subjects, args.days)?).collect();
     files::create(dir, &files)?;
-    Ok(Issued { has_new_authority: true, ..Issued::new(dir, &subjects) })
+    Ok(Issued { has_new_ca: true, ..Issued::new(dir, &subjects) })
 }
 
-/// Replaces the key and the certificate of every subject, and signs with the existing authority.
+/// Replaces the key and the certificate of every subject, and signs with the existing ca.
 fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
-    let key = dir.join(AUTHORITY_KEY);
+    let key = dir.join(CA_KEY);
     let pem = std::fs::read_to_string(&key).map_err(|error| {
         anyhow!(
-            "cannot read the authority's key {}: {error}; put it back for this command, renew bundles with {}, or \
-             create an authority with: {}",
+            "cannot read the CA's key {}: {error}; put it back for this command, renew bundles with {}, or \
+             create a CA with: {}",
             key.display(),
             advice::quoted("setup"),
             advice::command("certs init")
@@ -246,7 +240,7 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     for subject in &mut subjects {
         subject.keep_hosts(&certificate_of(dir, subject.identity))?;
     }
-    files::replace(&issue_all(&Issuer::trusted_by(&pem, &dir.join(AUTHORITY))?, dir, &subjects, args.days)?)?;
+    files::replace(&issue_all(&Issuer::trusted_by(&pem, &dir.join(CA))?, dir, &subjects, args.days)?)?;
     Ok(Issued::new(dir, &subjects))
 }
 
@@ -298,14 +292,14 @@ struct Issued {
     dir: PathBuf,
     processes: Vec<String>,
     #[serde(skip)]
-    has_new_authority: bool,
+    has_new_ca: bool,
 }
 
 impl Issued {
     /// Creates the report on the certificates of `subjects`.
     fn new(dir: &Path, subjects: &[Subject]) -> Self {
         let processes = subjects.iter().map(|subject| subject.identity.to_string()).collect();
-        Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), processes, has_new_authority: false }
+        Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), processes, has_new_ca: false }
     }
 }
 
@@ -313,18 +307,18 @@ impl Report for Issued {
     fn to_text(&self, _colour: bool) -> String {
         let dir = self.dir.display();
         let processes = self.processes.join(", ");
-        if !self.has_new_authority {
+        if !self.has_new_ca {
             return format!(
                 "replaced the keys and certificates of {processes} in {dir}\n\
                  running processes load them within seconds"
             );
         }
         format!(
-            "created an authority, and keys and certificates for {processes}, in {dir}\n\n\
+            "created a CA, and keys and certificates for {processes}, in {dir}\n\n\
              Add this to cluster.toml, then restart all processes:\n\n\
-             [tls]\nauthority = \"{dir}/{AUTHORITY}\"\n\
+             [tls]\nca = \"{dir}/{CA}\"\n\
              certificate = \"{dir}/{{process}}.pem\"\nkey = \"{dir}/{{process}}.key\"\n\n\
-             Move {dir}/{AUTHORITY_KEY} to a safe place: anybody who has it can create valid certificates."
+             Move {dir}/{CA_KEY} to a safe place: anybody who has it can create valid certificates."
         )
     }
 }

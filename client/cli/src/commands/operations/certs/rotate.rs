@@ -1,4 +1,4 @@
-//! Replaces the authority in three steps. The files from before a step work together with the files from after it, so
+//! Replaces the CA in three steps. The files from before a step work together with the files from after it, so
 //! the operator can update one machine at a time.
 
 use std::{fs, path::Path};
@@ -13,22 +13,22 @@ use super::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Step {
-    /// Create a new authority, and trust it beside the old one.
+    /// Create a new CA, and trust it beside the old one.
     Trust,
-    /// Replace all keys and certificates, signed by the new authority.
+    /// Replace all keys and certificates, signed by the new CA.
     Sign,
-    /// Stop trusting the old authority.
+    /// Stop trusting the old CA.
     Retire,
 }
 
 impl Step {
-    /// Performs this step on the authority's files. `key` is the path of its private key, and `trusted` is the path of
+    /// Performs this step on the CA's files. `key` is the path of its private key, and `trusted` is the path of
     /// the CA certificates. An interrupted step can be repeated.
     ///
     /// After [`Self::Sign`], the caller must issue the new certificates and then call [`Self::finish`].
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
         let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
-        // The file `next_key` holds the new authority's key, from the step `trust` until the step `sign` is complete.
+        // The file `next_key` holds the new CA's key, from the step `trust` until the step `sign` is complete.
         let next_key = key.with_extension("next.key");
         let certificates = pem::parse_many(read(trusted)?)?;
         let certificate_of =
@@ -52,20 +52,20 @@ impl Step {
                 );
                 files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
             }
-            // Without `next_key`, signing is either a repetition, or comes too early because only one authority exists.
-            Self::Sign => ensure!(certificates.len() > 1, "there is no new authority; begin with the step 'trust'"),
-            Self::Retire if next_key.exists() => bail!("the old authority is still in use; run the step 'sign' first"),
+            // Without `next_key`, signing is either a repetition, or comes too early because only one CA exists.
+            Self::Sign => ensure!(certificates.len() > 1, "there is no new CA; begin with the step 'trust'"),
+            Self::Retire if next_key.exists() => bail!("the old CA is still in use; run the step 'sign' first"),
             Self::Retire => {
                 let current = certificate_of(&Issuer::of_key(&read(key)?)?);
-                let current = current.with_context(|| format!("{} lacks the current authority", trusted.display()))?;
+                let current = current.with_context(|| format!("{} lacks the current ca", trusted.display()))?;
                 trust(pem::encode_config(current, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))?;
             }
         }
         Ok(())
     }
 
-    /// After [`Self::Sign`], deletes the spare copy of the new authority's key. [`Self::Retire`] refuses to run while
-    /// that copy exists, because some certificates may still be signed by the old authority. Does nothing for the other
+    /// After [`Self::Sign`], deletes the spare copy of the new CA's key. [`Self::Retire`] refuses to run while
+    /// that copy exists, because some certificates may still be signed by the old CA. Does nothing for the other
     /// steps.
     pub(crate) fn finish(self, key: &Path) -> Result<()> {
         let next_key = key.with_extension("next.key");
@@ -78,9 +78,7 @@ impl Step {
     /// Returns the sentence that tells the operator what to do after this step.
     pub(crate) fn advice(self) -> &'static str {
         match self {
-            Self::Trust => {
-                "When every process and every client has the new authority.pem, continue with the step 'sign'."
-            }
+            Self::Trust => "When every process and every client has the new ca.pem, continue with the step 'sign'.",
             Self::Sign => {
                 "When every process has its new certificate, and the status warns of none, continue with the step 'retire'."
             }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use bazaar_runtime::security::tls::expiry;
 use serde::Serialize;
 
-use super::AUTHORITY_KEY;
+use super::CA_KEY;
 use crate::{
     context::Context,
     output::{Report, advice, table, table_text, verdict_cell},
@@ -20,7 +20,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 #[derive(Debug, Serialize)]
 pub(super) struct CertificateReport {
     pub(super) certificates: Vec<CertificateRow>,
-    pub(super) has_authority_key: bool,
+    pub(super) has_ca_key: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -51,7 +51,7 @@ pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
         bail!("no certificates in {}; create them with: {}", dir.display(), advice::command("certs init"));
     }
     let certificates = files.iter().map(|file| row(file, now)).collect::<Result<_>>()?;
-    Ok(CertificateReport { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })
+    Ok(CertificateReport { certificates, has_ca_key: dir.join(CA_KEY).exists() })
 }
 
 /// Reads when the certificate in `file` expires, and counts the whole days that are left at the time `now`.
@@ -74,7 +74,7 @@ impl Report for CertificateReport {
         for row in &self.certificates {
             table.add_row(vec![row.file.clone().into(), verdict_cell(row.days_left, row.days_left >= 0)]);
         }
-        let key = if self.has_authority_key { "\n\nauthority.key is here too; move it to a safe place" } else { "" };
+        let key = if self.has_ca_key { "\n\nca.key is here too; move it to a safe place" } else { "" };
         format!("{}{key}", table_text(&table))
     }
 }

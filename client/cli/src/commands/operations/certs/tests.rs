@@ -48,16 +48,16 @@ fn keys_are_private_and_nothing_is_overwritten() {
     initialised(dir.path()).unwrap();
     let certs = dir.path().join("certs");
     let mode = |name: &str| std::fs::metadata(certs.join(name)).unwrap().permissions().mode() & 0o777;
-    for name in ["authority.key", "frontend.key", "catalog.key", "replica-1.key", "operator.key", "monitor.key"] {
+    for name in ["ca.key", "frontend.key", "catalog.key", "replica-1.key", "operator.key", "monitor.key"] {
         assert_eq!(mode(name), 0o600, "{name}");
     }
     let before = std::fs::read(certs.join("replica-1.key")).unwrap();
     let refused = format!("{:#}", initialised(dir.path()).unwrap_err());
-    assert!(refused.contains("already has an authority"), "{refused}");
+    assert!(refused.contains("already has a CA"), "{refused}");
     assert_eq!(std::fs::read(certs.join("replica-1.key")).unwrap(), before);
 }
 
-/// The authority's key is often stored elsewhere, so a directory without it may be in use.
+/// The CA's key is often stored elsewhere, so a directory without it may be in use.
 #[test]
 fn a_directory_with_other_certificates_is_not_changed() {
     let dir = TempDir::new().unwrap();
@@ -109,24 +109,24 @@ fn new_certificates_can_be_loaded_and_show_when_they_expire() {
     let certs = dir.path().join("certs");
     let shown = show::read(&certs, std::time::SystemTime::now()).unwrap();
     let days = |name: &str| shown.certificates.iter().find(|row| row.file == name).unwrap().days_left;
-    assert_eq!((days("operator.pem"), days("authority.pem")), (89, 3_649), "the last day has begun");
-    assert!(shown.has_authority_key);
+    assert_eq!((days("operator.pem"), days("ca.pem")), (89, 3_649), "the last day has begun");
+    assert!(shown.has_ca_key);
     let file = |name: &str| certs.join(name).to_string_lossy().into_owned();
     let pair = |certificate, key| Some((file(certificate), file(key)));
-    Connector::load(file("authority.pem"), pair("operator.pem", "operator.key")).unwrap();
-    let mixed = Connector::load(file("authority.pem"), pair("operator.pem", "catalog.key")).unwrap_err();
+    Connector::load(file("ca.pem"), pair("operator.pem", "operator.key")).unwrap();
+    let mixed = Connector::load(file("ca.pem"), pair("operator.pem", "catalog.key")).unwrap_err();
     assert!(format!("{mixed:#}").contains("does not match"), "{mixed:#}");
 }
 
 #[tokio::test]
-async fn clients_trust_renewed_certificates_but_not_those_of_another_authority() {
+async fn clients_trust_renewed_certificates_but_not_those_of_another_ca() {
     let dir = TempDir::new().unwrap();
     initialised(dir.path()).unwrap();
     let file = |name: &str| dir.path().join("certs").join(name).to_string_lossy().into_owned();
     let pair = (file("operator.pem"), file("operator.key"));
-    let connector = Connector::load(file("authority.pem"), Some(pair)).unwrap();
+    let connector = Connector::load(file("ca.pem"), Some(pair)).unwrap();
     let config = TlsConfig {
-        authority: file("authority.pem"),
+        ca: file("ca.pem"),
         certificate: file("{process}.pem"),
         key: file("{process}.key"),
         public_certificate: None,
@@ -136,7 +136,7 @@ async fn clients_trust_renewed_certificates_but_not_those_of_another_authority()
     assert_eq!(connect(&connector, &config).await.unwrap(), Some(Peer(Identity::Operator)));
     let other = TempDir::new().unwrap();
     initialised(other.path()).unwrap();
-    let foreign = other.path().join("certs").join("authority.pem").to_string_lossy().into_owned();
+    let foreign = other.path().join("certs").join("ca.pem").to_string_lossy().into_owned();
     let stranger = Connector::load(foreign, None).unwrap();
     let error = format!("{:#}", connect(&stranger, &config).await.unwrap_err());
     assert!(error.contains("invalid peer certificate"), "{error}");

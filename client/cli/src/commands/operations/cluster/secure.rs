@@ -22,7 +22,7 @@ use crate::{
 /// The shell command that removes the environment variables which the script [`VARIABLES_FILE`] sets.
 pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
 
-/// Makes sure that `directory` has the credentials of a secure local cluster. The certificate authority and the token are
+/// Makes sure that `directory` has the credentials of a secure local cluster. The CA and the token are
 /// created only once. The certificates are issued again at every call, because the configuration may have gained a
 /// replica or a host.
 pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
@@ -48,7 +48,7 @@ pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
     }
     let path = path_word(directory);
     let variables = format!(
-        "export BAZAAR_CA={path}/authority.pem\n\
+        "export BAZAAR_CA={path}/ca.pem\n\
          export BAZAAR_CERTIFICATE={path}/operator.pem\n\
          export BAZAAR_CERTIFICATE_KEY={path}/operator.key\n\
          export BAZAAR_TOKEN=\"$(cat {path}/{TOKEN_FILE})\"\n"

@@ -26,7 +26,7 @@ use super::hosts::{parse_host, parse_network};
 use crate::{
     api::operator::{OPERATOR_FILE, OperatorConfig},
     commands::operations::certs::{
-        AUTHORITY, AUTHORITY_KEY, DAYS_DEFAULT, Subject,
+        CA, CA_KEY, DAYS_DEFAULT, Subject,
         files::{self, NewFile},
         issue::Issuer,
     },
@@ -54,7 +54,7 @@ pub(super) struct Bundle {
     pub(super) dir: PathBuf,
 }
 
-/// Everything from which the bundles are made: the certificate authority and the operator's files, all validated.
+/// Everything from which the bundles are made: the CA and the operator's files, all validated.
 pub(super) struct Materials {
     dir: PathBuf,
     issuer: Issuer,
@@ -65,17 +65,17 @@ pub(super) struct Materials {
 }
 
 impl Materials {
-    /// Reads and validates the authority's key and the operator's bundle in `dir`.
+    /// Reads and validates the CA's key and the operator's bundle in `dir`.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = |name| dir.join(OPERATOR).join(name);
         let shown = |name| path(name).display().to_string();
-        let key = read_config_file(&dir.join(AUTHORITY_KEY))
+        let key = read_config_file(&dir.join(CA_KEY))
             .map_err(|error| anyhow!("{error:#}; it signs the certificates, so put it back first"))?;
         let operator = OperatorConfig::beside(&path(CONFIG))?;
         let source = Self {
             dir: dir.to_owned(),
             new_keys: false,
-            issuer: Issuer::trusted_by(&key, &path("certs").join(AUTHORITY))?,
+            issuer: Issuer::trusted_by(&key, &path("certs").join(CA))?,
             config: read_cluster_config(&path(CONFIG))?,
             operator: operator.with_context(|| format!("{} is missing; put it back first", shown(OPERATOR_FILE)))?,
         };
@@ -129,7 +129,7 @@ impl Materials {
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
         let monitor = self.dir.join(MONITOR);
         files::create_private_dir(&monitor.join("certs"))?;
-        files.push(self.copy(&format!("certs/{AUTHORITY}"), &monitor)?);
+        files.push(self.copy(&format!("certs/{CA}"), &monitor)?);
         files.extend(self.credentials(&monitor, Identity::Monitor, &[])?);
         let revisions = self.revisions()?;
         files.push(NewFile::public(self.dir.join(REVISIONS), revisions.clone()));
@@ -153,7 +153,7 @@ impl Materials {
 
     /// The text of [`REVISIONS`], with a new line if the operator's files have changed.
     fn revisions(&self) -> Result<String> {
-        let names = [CONFIG, TOKENS, OPERATOR_FILE, &format!("certs/{AUTHORITY}")];
+        let names = [CONFIG, TOKENS, OPERATOR_FILE, &format!("certs/{CA}")];
         let texts: Result<String> =
             names.iter().map(|name| read_config_file(&self.dir.join(OPERATOR).join(name))).collect();
         let ending = format!(" {}\n", hash(&texts?));
@@ -187,7 +187,7 @@ impl Materials {
         let mut files = vec![
             copy(CONFIG)?,
             copy(TOKENS)?,
-            copy(&format!("certs/{AUTHORITY}"))?,
+            copy(&format!("certs/{CA}"))?,
             NewFile::public(dir.join("listen.environment"), named + &self.listen_environment(replica, wildcard(names))),
             NewFile::script(dir.join("install"), self.install_script(replica, has_catalog)),
         ];

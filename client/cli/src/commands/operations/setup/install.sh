@@ -64,13 +64,13 @@ CDPATH='' cd "$(dirname "$0")"
 umask 022
 
 # Prints each certificate of a file as one line.
-authorities() { tr -d '\r\n' <"$1" | sed 's/-----END CERTIFICATE-----/&\n/g'; }
+ca_certificates() { tr -d '\r\n' <"$1" | sed 's/-----END CERTIFICATE-----/&\n/g'; }
 
-# While the authority is replaced, each step has one in common with the step before.
+# While the CA is replaced, each step has one in common with the step before.
 for key in /etc/bazaar/certs/replica-*.key; do
   [ -e "$key" ] || continue
   if [ ! -e "certs/${key##*/}" ] ||
-    ! authorities certs/authority.pem | grep -qxF -e "$(authorities /etc/bazaar/certs/authority.pem)"; then
+    ! ca_certificates certs/ca.pem | grep -qxF -e "$(ca_certificates /etc/bazaar/certs/ca.pem)"; then
     fail "$key belongs to another host or cluster than this bundle; to replace it, move /etc/bazaar/certs away first"
   fi
   if [ -s /etc/bazaar/revisions ] && ! grep -qxF "$(tail -n 1 /etc/bazaar/revisions)" revisions; then
@@ -112,7 +112,7 @@ put() {
 }
 [ ! -e takes-backups ] || systemctl enable --now bazaar-backup.timer
 put root 644 revisions
-put root 644 certs/authority.pem
+put root 644 certs/ca.pem
 for process in $processes; do
   put bazaar 600 "certs/$process.key"
   put root 644 "certs/$process.pem"

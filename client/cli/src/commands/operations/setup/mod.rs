@@ -12,8 +12,8 @@
 //! bundles/hosts       the list of hosts for that script
 //! ```
 //!
-//! The first run creates the certificate authority and the operator's bundle, which the operator may edit afterwards.
-//! Every run derives the other bundles from these two. The authority's key is in no bundle, so no host can issue
+//! The first run creates the CA and the operator's bundle, which the operator may edit afterwards.
+//! Every run derives the other bundles from these two. The CA's key is in no bundle, so no host can issue
 //! certificates.
 //!
 //! Begin reading at the function `setup`. `bundles.rs` derives the bundles, and `hosts.rs` validates the names of
@@ -40,7 +40,7 @@ use self::{
 };
 use super::{
     certs::{
-        AUTHORITY, AUTHORITY_KEY,
+        CA, CA_KEY,
         files::{self, NewFile},
         issue::Issuer,
         rotate::Step,
@@ -68,7 +68,7 @@ Prometheus, which can only read metrics. Existing keys and tokens stay, except w
 The script bundles/deploy installs the bundles, hands out later changes, upgrades and restores. See its --help.";
 
 const SECURITY: &str = r#"[tls]
-authority = "certs/authority.pem"
+ca = "certs/ca.pem"
 certificate = "certs/{process}.pem"
 key = "certs/{process}.key"
 
@@ -90,7 +90,7 @@ pub struct SetupArgs {
     /// Directory of the bundles.
     #[arg(long, default_value = "bundles", value_name = "DIR")]
     dir: PathBuf,
-    /// Take one step of replacing the authority and all keys. Install the bundles after each.
+    /// Take one step of replacing the CA and all keys. Install the bundles after each.
     #[arg(long, value_name = "STEP", conflicts_with = "hosts")]
     rotate: Option<Step>,
 }
@@ -127,17 +127,11 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     if let Some(step) = args.rotate {
         // Read the operator's files only to find mistakes in them before anything changes.
         Materials::read(&args.dir)?;
-        step.apply(&args.dir.join(AUTHORITY_KEY), &args.dir.join(OPERATOR).join("certs").join(AUTHORITY))?;
+        step.apply(&args.dir.join(CA_KEY), &args.dir.join(OPERATOR).join("certs").join(CA))?;
     }
     let hosts = Materials::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
-    args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(AUTHORITY_KEY)))?;
-    Ok(SetupReport {
-        config,
-        deploy: args.dir.join(DEPLOY),
-        authority_key: args.dir.join(AUTHORITY_KEY),
-        hosts,
-        is_new,
-    })
+    args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(CA_KEY)))?;
+    Ok(SetupReport { config, deploy: args.dir.join(DEPLOY), ca_key: args.dir.join(CA_KEY), hosts, is_new })
 }
 
 /// Whether the user has repeated the first `bazaar setup`: the operator's existing files are exactly what these
@@ -149,7 +143,7 @@ fn is_repetition(args: &SetupArgs, config: &Path) -> bool {
         && has(&config.with_file_name(OPERATOR_FILE), operator_toml(args, &token.unwrap_or_default()))
 }
 
-/// Creates the authority and the files that the operator may edit. Fails if one of them exists.
+/// Creates the CA and the files that the operator may edit. Fails if one of them exists.
 fn create(args: &SetupArgs) -> Result<()> {
     let mut seen = BTreeSet::new();
     for host in &args.hosts {
@@ -166,8 +160,8 @@ fn create(args: &SetupArgs) -> Result<()> {
     let operator = args.dir.join(OPERATOR);
     let certs = operator.join("certs");
     let files = [
-        NewFile::secret(args.dir.join(AUTHORITY_KEY), issuer.key_pem()),
-        NewFile::public(certs.join(AUTHORITY), issuer.certificate_pem()?),
+        NewFile::secret(args.dir.join(CA_KEY), issuer.key_pem()),
+        NewFile::public(certs.join(CA), issuer.certificate_pem()?),
         NewFile::secret(operator.join(OPERATOR_FILE), operator_toml(args, &token.token)),
         NewFile::public(operator.join(TOKENS), token.entry),
         NewFile::public(operator.join(STOCKS), include_str!("../../../../../../config/stocks.toml").to_owned()),
@@ -217,7 +211,7 @@ struct SetupReport {
     config: PathBuf,
     /// The operator's script.
     deploy: PathBuf,
-    authority_key: PathBuf,
+    ca_key: PathBuf,
     hosts: Vec<Bundle>,
     /// Whether the user has named the hosts of a new cluster, as opposed to updating existing bundles.
     #[serde(skip)]
@@ -241,7 +235,7 @@ impl Report for SetupReport {
              install the hosts, and create the cluster:\n\n  {deploy} install stock-bazaar_*.deb\n  bazaar --config {config} init\n\n\
              Keep a safe copy of the whole directory. Renewals need {}, and anybody who has it can create valid certificates.",
             self.config.with_file_name(STOCKS).display(),
-            self.authority_key.display()
+            self.ca_key.display()
         )
     }
 }

@@ -49,7 +49,7 @@ fn each_secret_is_private_and_in_one_bundle() {
     let names: Vec<_> = secrets.keys().map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap()).collect();
     assert_eq!(
         names.join(" "),
-        "authority.key host-1/certs/catalog.key host-1/certs/frontend.key host-1/certs/replica-1.key \
+        "ca.key host-1/certs/catalog.key host-1/certs/frontend.key host-1/certs/replica-1.key \
          host-2/certs/frontend.key host-2/certs/replica-2.key monitor/certs/monitor.key operator/certs/operator.key \
          operator/operator.toml"
     );
@@ -123,12 +123,12 @@ fn invalid_edits_are_named_and_change_no_bundle() {
 }
 
 #[test]
-fn a_setup_can_be_repeated_but_not_with_the_key_of_another_authority() {
+fn a_setup_can_be_repeated_but_not_with_the_key_of_another_ca() {
     let dir = TempDir::new().unwrap();
     run_in(&dir, "a b c").unwrap();
     run_in(&dir, "a b c").unwrap();
-    fs::write(dir.path().join(AUTHORITY_KEY), Issuer::new().unwrap().key_pem()).unwrap();
+    fs::write(dir.path().join(CA_KEY), Issuer::new().unwrap().key_pem()).unwrap();
     let before = contents(dir.path());
-    assert!(run_in(&dir, "").unwrap_err().to_string().contains("is not the key of an authority"));
+    assert!(run_in(&dir, "").unwrap_err().to_string().contains("is not the key of a CA"));
     assert_eq!(contents(dir.path()), before);
 }

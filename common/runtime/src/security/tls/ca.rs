@@ -25,12 +25,12 @@ use bazaar_protocol::internal::Shared;
 
 /// Verifies the certificates of servers and clients against the CA certificates of one file.
 #[derive(Debug)]
-pub(super) struct Authority {
+pub(super) struct Ca {
     file: String,
     verifiers: Reloaded<Vec<u8>, Verifiers>,
 }
 
-/// The verifiers that were built from one version of the authority's file.
+/// The verifiers that were built from one version of the CA's file.
 #[derive(Debug, Clone)]
 struct Verifiers {
     of_servers: Arc<dyn ServerCertVerifier>,
@@ -86,7 +86,7 @@ impl Verifiers {
     }
 }
 
-impl Authority {
+impl Ca {
     /// Reads the CA certificates from the PEM file at the path `file`, and reports when they expire.
     pub(super) fn load(file: String) -> Result<Self> {
         let content = pem::read(&file)?;
@@ -96,15 +96,15 @@ impl Authority {
         Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
     }
 
-    /// Fails if a process that trusts this authority would reject the certificate chain.
+    /// Fails if a process that trusts this CA would reject the certificate chain.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<()> {
-        self.verifiers.current().check(chain).with_context(|| format!("the authority {} does not accept it", self.file))
+        self.verifiers.current().check(chain).with_context(|| format!("the CA {} does not accept it", self.file))
     }
 
     /// Reads the file of CA certificates again. `own` is the certificate chain of this process.
     ///
     /// Logs a warning and keeps the previous CA certificates if the file has no valid certificate, or if the file no
-    /// longer has the authority that signed `own`. That authority has signed the certificates of the other processes
+    /// longer has the CA that signed `own`. That CA has signed the certificates of the other processes
     /// too, so this process could not connect to any of them.
     pub(super) fn reload(&self, own: &[CertificateDer<'_>]) {
         let file = self.file.as_str();
@@ -113,7 +113,7 @@ impl Authority {
             // If even the current CA certificates reject `own`, the new ones cannot make things worse, so accept them.
             if self.check(own).is_ok() {
                 new.check(own).context(
-                    "they would reject the certificate of this process; see \"Replace the authority\" in \
+                    "they would reject the certificate of this process; see \"Replace the CA\" in \
                      docs/guides/security.md, or restart all processes",
                 )?;
             }
@@ -129,7 +129,7 @@ impl Authority {
 fn note_for_comparison(content: &[u8]) {
     let certificates: BTreeSet<Vec<u8>> =
         CertificateDer::pem_slice_iter(content).flatten().map(|one| one.to_vec()).collect();
-    agreement::note(Shared::Authorities, &Vec::from_iter(certificates).concat());
+    agreement::note(Shared::CaCertificates, &Vec::from_iter(certificates).concat());
 }
 
 /// Implements the methods that [`ServerCertVerifier`] and [`ClientCertVerifier`] have in common, by calling the current
@@ -160,7 +160,7 @@ macro_rules! delegate_signatures {
     };
 }
 
-impl ServerCertVerifier for Authority {
+impl ServerCertVerifier for Ca {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -175,8 +175,8 @@ impl ServerCertVerifier for Authority {
     delegate_signatures!(of_servers);
 }
 
-impl ClientCertVerifier for Authority {
-    /// Tells clients no names of authorities. Only a client with several certificates needs these hints, and a borrowed
+impl ClientCertVerifier for Ca {
+    /// Tells clients no names of CAs. Only a client with several certificates needs these hints, and a borrowed
     /// list could not be replaced by a reload.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
