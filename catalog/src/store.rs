@@ -40,18 +40,18 @@ const OPEN_FILES_MAX: usize = 64;
 /// Why the catalog cannot read or write its copy on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("cannot {action} the catalog's data in {}: {cause}; {}", path.display(), ADVICE)]
+    #[error("cannot {action} the catalog's data in {}: {cause}; {}", path.display(), HINT)]
     Database {
         path: PathBuf,
         /// A verb: open, read or write.
         action: &'static str,
         cause: rocksdb::Error,
     },
-    #[error("the catalog's data in {} is corrupt at key '{key}': {cause}; {}", path.display(), ADVICE)]
+    #[error("the catalog's data in {} is corrupt at key '{key}': {cause}; {}", path.display(), HINT)]
     Record { path: PathBuf, key: String, cause: DecodeError },
 }
 
-const ADVICE: &str =
+const HINT: &str =
     "check the disk, or remove the catalog's data directory and start it again; it then gets its data from the leader";
 
 /// Where the catalog keeps its copy of the stocks across restarts.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_record_is_an_error_with_advice() {
+    fn a_corrupt_record_is_an_error_with_hint() {
         let directory = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(directory.path()).unwrap();
         store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();

@@ -138,9 +138,9 @@ groups:
       - alert: ErrorRatio
         # The last line ends the alert with the errors, so that those of one failover page nobody.
         expr: >
-          sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
-          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[1h])) >= 10
-          and sum(increase(bazaar_frontend_answers_total{class="5xx"}[2m])) > 0
+          sum(rate(bazaar_frontend_responses_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_responses_total[5m])) > 0.01
+          and sum(increase(bazaar_frontend_responses_total{class="5xx"}[1h])) >= 10
+          and sum(increase(bazaar_frontend_responses_total{class="5xx"}[2m])) > 0
         for: 3m
         labels: { severity: page }
         annotations:

@@ -13,8 +13,8 @@ tests:
       - { series: 'bazaar_order_follower_lag_seconds{instance="r1",replica="2"}', values: '0x40' }
       - { series: 'bazaar_order_divergences_total{instance="r1"}', values: '0x40' }
       - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x40' }
-      - { series: 'bazaar_frontend_answers_total{class="2xx"}', values: '0+100x40' }
-      - { series: 'bazaar_frontend_answers_total{class="5xx"}', values: '0x40' }
+      - { series: 'bazaar_frontend_responses_total{class="2xx"}', values: '0+100x40' }
+      - { series: 'bazaar_frontend_responses_total{class="5xx"}', values: '0x40' }
     alert_rule_test:
       - { eval_time: 10m, alertname: NoLeader, exp_alerts: [] }
       - { eval_time: 10m, alertname: TwoLeaders, exp_alerts: [] }
@@ -79,8 +79,8 @@ tests:
   - name: two requests in a hundred fail
     interval: 15s
     input_series:
-      - { series: 'bazaar_frontend_answers_total{class="2xx"}', values: '0+98x60' }
-      - { series: 'bazaar_frontend_answers_total{class="5xx"}', values: '0+2x60' }
+      - { series: 'bazaar_frontend_responses_total{class="2xx"}', values: '0+98x60' }
+      - { series: 'bazaar_frontend_responses_total{class="5xx"}', values: '0+2x60' }
     promql_expr_test:
       - expr: 'count(ALERTS{alertname="ErrorRatio",alertstate="firing"})'
         eval_time: 10m
@@ -142,7 +142,7 @@ tests:
       - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x90' }
       - { series: 'bazaar_frontend_request_seconds_count{type="trade"}', values: '0x30 1x30 2x30' }
       - { series: 'bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}', values: '0x30 1x60' }
-      - { series: 'bazaar_frontend_answers_total{class="5xx"}', values: '0x60 1x30' }
+      - { series: 'bazaar_frontend_responses_total{class="5xx"}', values: '0x60 1x30' }
       - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="0.1"}', values: '0x90' }
       - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="0.25"}', values: '0x60 1x30' }
       - { series: 'bazaar_log_fsync_seconds_bucket{instance="r1",le="+Inf"}', values: '0x60 1x30' }

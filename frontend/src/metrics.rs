@@ -6,7 +6,7 @@ metric_table! {
     METRICS {
         REQUEST_SECONDS: histogram_named "bazaar_frontend_request_seconds" ["type"]
             "Duration of requests. Types: lookup, list, trade, batch, order, order_page, order_by_key, order_return, basket, settle (confirm or cancel), basket_read, account, leader.";
-        RESPONSES: counter_named "bazaar_frontend_answers_total" ["class"]
+        RESPONSES: counter_named "bazaar_frontend_responses_total" ["class"]
             "Answers of the public listener, by status class: 2xx, 3xx, 4xx, 5xx.";
         FAILURES: counter_named "bazaar_frontend_failures_total" ["kind"]
             "Errors returned to clients, by kind (docs/reference/http.md). Each failed trade of a batch counts. A kind appears with its first error.";

@@ -158,7 +158,7 @@ pub(super) async fn ready(
     State(app): State<AppState>,
     _validated: Query<ReadyQuery>,
 ) -> Result<(StatusCode, &'static str), ApiFailure> {
-    if let Some(problem) = app.replicas.directory().lasting_problem() {
+    if let Some(problem) = app.replicas.directory().persistent_problem() {
         return Err(ApiFailure::new(ErrorKind::NoLeader, problem));
     }
     let serving = app.catalog.read().serving(app.catalog.clock.now());

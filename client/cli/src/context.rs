@@ -23,8 +23,9 @@ use crate::{
     },
     location::{implied_config, is_installed, nearest_config, resolved},
     output::{
-        Printer, advice,
+        Printer,
         exit::{CliError, Exit},
+        hint,
         terminal::{Colour, Format},
     },
 };
@@ -82,14 +83,14 @@ impl Context {
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
         // Advice needs `--config` unless a command without that flag would find the same file.
         if args.config.is_some() || resolved(&config) != resolved(&nearest_config(has_url)) {
-            advice::name_config(&config);
+            hint::name_config(&config);
         }
-        advice::note_installed(is_installed(&config) || config.with_file_name(OPERATOR_FILE).exists());
+        hint::note_installed(is_installed(&config) || config.with_file_name(OPERATOR_FILE).exists());
         if let Some(data) = data {
-            advice::name_data(data);
+            hint::name_data(data);
         }
         if let Some(url) = &args.url {
-            advice::name_url(url);
+            hint::name_url(url);
         }
         Self::with_config(args, config, purpose)
     }
@@ -190,7 +191,7 @@ impl Context {
             let message = format!(
                 "this command controls processes on this machine, but those of {shown} run on others; use \
                  {}, and systemctl on the hosts",
-                advice::quoted("status")
+                hint::quoted("status")
             );
             bail!(CliError::new(Exit::Usage, message));
         }

@@ -170,8 +170,8 @@ fn cryptography() -> Result<Arc<CryptoProvider>, SetupError> {
     #[cfg(feature = "ring")]
     #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
     let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
-    let advice = "call CryptoProvider::install_default of rustls first, or turn on the feature 'ring' of stock-bazaar";
-    provider.ok_or_else(|| SetupError(format!("this program has no cryptography for TLS; {advice}")))
+    let hint = "call CryptoProvider::install_default of rustls first, or turn on the feature 'ring' of stock-bazaar";
+    provider.ok_or_else(|| SetupError(format!("this program has no cryptography for TLS; {hint}")))
 }
 
 /// Fails unless there is a URL, and each can be continued with the path of an operation.

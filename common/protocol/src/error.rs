@@ -246,8 +246,8 @@ impl ApiError {
 
     /// The message without its advice to try again, for a caller that gives advice of its own.
     pub fn reason(&self) -> &str {
-        let advice = ["; try again", "; retry "].iter().filter_map(|words| self.message.find(words)).min();
-        &self.message[..advice.unwrap_or(self.message.len())]
+        let hint = ["; try again", "; retry "].iter().filter_map(|words| self.message.find(words)).min();
+        &self.message[..hint.unwrap_or(self.message.len())]
     }
 
     /// Creates an `invalid_request` error (HTTP 400).

@@ -18,7 +18,7 @@ use axum::{
 use bazaar_protocol::{ErrorKind, api::Data};
 use bazaar_runtime::{
     ApiFailure, Json, JsonResponse,
-    security::other_sites::{is_for_loopback, is_same_origin},
+    security::cross_site::{is_for_loopback, is_same_origin},
 };
 use serde::{Deserialize, Serialize};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};

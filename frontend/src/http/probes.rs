@@ -94,7 +94,7 @@ pub(crate) async fn readyz(
 fn is_starting(app: &App) -> bool {
     let directory = app.gateway.replicas.directory();
     let has_lost_leader = directory.cluster().is_some() && directory.leader().is_none();
-    let has_waited = app.started.elapsed() > START_PATIENCE && directory.lasting_problem().is_none();
+    let has_waited = app.started.elapsed() > START_PATIENCE && directory.persistent_problem().is_none();
     !(app.was_ready.load(Ordering::Relaxed) || has_lost_leader || has_waited)
 }
 

@@ -456,7 +456,7 @@ async fn transfer(
         return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
     // Run the transfer in a separate task, so that it continues if the client disconnects.
-    let transfer = tokio::spawn(async move { admin.node.hand_over_to(to, "requested by an operator").await });
+    let transfer = tokio::spawn(async move { admin.node.transfer_to(to, "requested by an operator").await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     Ok(JsonResponse(Data { data: body }))
 }

@@ -14,9 +14,9 @@ use crate::raft::types::RaftId;
 
 /// A leader that no frontend has contacted for this long may hand over.
 const SILENCE_MIN: Duration = Duration::from_millis(2 * HEALTH_CHECK_INTERVAL_MS_MAX);
-/// The wait before a handover doubles with each handover, up to this limit.
+/// The wait before a transfer doubles with each transfer, up to this limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// After this time without a handover, the wait returns to its minimum.
+/// After this time without a transfer, the wait returns to its minimum.
 const BACKOFF_RESET: Duration = Duration::from_secs(600);
 /// For this time, a replica that frontends could not reach is not preferred as the leader.
 const AVOIDED_MIN: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ struct Reachability {
     /// A leader hands over after this time without a contact. Kept while another replica leads: otherwise, replicas
     /// that frontends reach only now and then would hand over to each other all the time.
     silence: Duration,
-    last_handover: Option<Instant>,
+    last_transfer: Option<Instant>,
     /// A replica that offered to lead because a frontend reaches it.
     offer: Option<RaftId>,
     /// Leaders that a frontend could not reach.
@@ -58,7 +58,7 @@ impl Frontends {
         let state = Reachability {
             heard: Instant::now(),
             silence: SILENCE_MIN,
-            last_handover: None,
+            last_transfer: None,
             offer: None,
             unreachable: BTreeMap::new(),
         };
@@ -90,7 +90,7 @@ impl Frontends {
         // Silence alone proves nothing: perhaps no frontend runs. An offer shows that one runs and reaches another
         // replica. It is used once, because an old offer says nothing about the network now.
         let offer = state.offer.take()?;
-        if state.last_handover.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
+        if state.last_transfer.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
             state.silence = SILENCE_MIN;
         }
         // If a frontend has reached this leader recently, do not hand over. A transfer could cut off that frontend in
@@ -98,9 +98,9 @@ impl Frontends {
         if now.saturating_duration_since(state.heard) < state.silence {
             return None;
         }
-        // Hand over, and double the silence that the next handover requires.
+        // Hand over, and double the silence that the next transfer requires.
         state.heard = now;
-        state.last_handover = Some(now);
+        state.last_transfer = Some(now);
         state.silence = (state.silence * 2).min(SILENCE_MAX);
         Some(offer)
     }
@@ -132,7 +132,7 @@ mod tests {
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
 
-    /// The time at which no frontend has been heard for so long. A handover starts the silence over.
+    /// The time at which no frontend has been heard for so long. A transfer starts the silence over.
     fn silent_for(frontends: &Frontends, seconds: u64) -> Instant {
         frontends.state.lock().heard + Duration::from_secs(seconds)
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hands_over_only_if_no_frontend_reaches_it_and_one_reaches_another_replica() {
+    fn a_leader_transfers_leadership_only_if_no_frontend_reaches_it_and_one_reaches_another_replica() {
         let frontends = Frontends::new();
         assert_eq!(frontends.successor(silent_for(&frontends, 60)), None, "nobody offered");
         assert!(!accepts_offer_after(&frontends, 1), "a frontend reached it a second ago");
@@ -161,7 +161,7 @@ mod tests {
         assert!(!accepts_offer_after(&frontends, 3), "another replica led in the meantime");
         assert!(accepts_offer_after(&frontends, 5));
         frontends.state.lock().heard += Duration::from_secs(700);
-        assert!(accepts_offer_after(&frontends, 3), "the last handover was long ago");
+        assert!(accepts_offer_after(&frontends, 3), "the last transfer was long ago");
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //!   a quorum.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
 //!
-//! The handover itself is carried out in [`crate::node`].
+//! The transfer itself is carried out in [`crate::node`].
 //!
 //! # Example
 //!
@@ -25,7 +25,7 @@
 //!
 //! - This module chooses only the moment and the candidate. Raft still checks every vote, so a wrong decision costs an
 //!   election, but never an order.
-//! - Each change of leader interrupts trading. So a reason for a handover must last for some time, and that time
+//! - Each change of leader interrupts trading. So a reason for a transfer must last for some time, and that time
 //!   doubles when attempts repeat.
 //!
 //! Begin with `next_action` in `detector.rs`.

@@ -7,7 +7,7 @@ use crate::raft::types::RaftId;
 
 /// A leader hands over to the preferred replica only after that replica has been healthy for this long.
 const HEALTHY_MIN: Duration = Duration::from_secs(3);
-/// The required time of health doubles with each failed handover, up to this limit.
+/// The required time of health doubles with each failed transfer, up to this limit.
 const HEALTHY_MAX: Duration = Duration::from_secs(60);
 
 /// Decides when a leader hands over to the replica that the configuration prefers.
@@ -15,7 +15,7 @@ const HEALTHY_MAX: Duration = Duration::from_secs(60);
 pub struct Preference {
     /// The preferred replica, and since when it has been healthy.
     healthy: Option<(RaftId, Instant)>,
-    /// How long the preferred replica must stay healthy before the next handover.
+    /// How long the preferred replica must stay healthy before the next transfer.
     healthy_min: Duration,
 }
 
@@ -27,7 +27,7 @@ impl Default for Preference {
 
 impl Preference {
     /// Records which preferred replica is healthy now, if any. Returns that replica once it has been healthy for long
-    /// enough, and the leader should then hand over. Only a leader calls this, so a later call means that the handover
+    /// enough, and the leader should then hand over. Only a leader calls this, so a later call means that the transfer
     /// has failed, and the next wait is twice as long.
     pub fn update(&mut self, preferred: Option<RaftId>, now: Instant) -> Option<RaftId> {
         // Any interruption restarts the wait. Otherwise a replica that crashes in a loop would get the leadership after
@@ -47,7 +47,7 @@ impl Preference {
             return None;
         }
         self.healthy = None;
-        // Double the next wait now, in case this handover fails. After a success, the caller discards this
+        // Double the next wait now, in case this transfer fails. After a success, the caller discards this
         // `Preference`.
         self.healthy_min = (self.healthy_min * 2).min(HEALTHY_MAX);
         Some(preferred)
@@ -55,17 +55,17 @@ impl Preference {
 }
 
 /// A leader hands over to a follower that is closer to a quorum only after that has been so for this long. The time
-/// doubles with each handover, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the leader's own
+/// doubles with each transfer, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the leader's own
 /// traffic that slows its links, because then every follower looks closer.
 const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
-/// After this time without a handover, the wait returns to [`BETTER_MIN`].
+/// After this time without a transfer, the wait returns to [`BETTER_MIN`].
 const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
-/// The minimum by which a handover must shorten the round trip to a quorum. A smaller gain is not worth an election.
+/// The minimum by which a transfer must shorten the round trip to a quorum. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
 /// Decides when a leader hands over to a follower that has a much shorter round trip to a quorum. It is kept from one
-/// term to the next, so that repeated handovers become rarer.
+/// term to the next, so that repeated transfers become rarer.
 #[derive(Debug, Default)]
 pub struct Placement {
     /// Since when a follower has been much closer to a quorum, without interruption.
@@ -83,7 +83,7 @@ impl Placement {
         self.lateness = (self.lateness * 7 + lateness) / 8;
     }
 
-    /// Restarts the wait for a handover. Call this when there is no closer follower, or no round trip to compare.
+    /// Restarts the wait for a transfer. Call this when there is no closer follower, or no round trip to compare.
     pub fn interrupt(&mut self) {
         self.better_since = None;
     }
@@ -98,7 +98,7 @@ impl Placement {
             return false;
         }
         let since = *self.better_since.get_or_insert(now);
-        // The advantage must last twice as long as it had to before the previous handover, unless that was long ago.
+        // The advantage must last twice as long as it had to before the previous transfer, unless that was long ago.
         let wait = match self.moved {
             Some((at, wait)) if since - at < BACKOFF_RESET => (wait * 2).min(BETTER_MAX),
             _ => BETTER_MIN,
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_hands_over_only_to_a_replica_that_stays_healthy() {
+    fn the_leader_transfers_leadership_only_to_a_replica_that_stays_healthy() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut preference = Preference::default();

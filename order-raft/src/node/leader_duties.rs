@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Node,
-    handover::lag_entries,
     heartbeats::reaches_quorum,
     log_purge::{limit_log_size, purge_log},
+    transfer::lag_entries,
 };
 use crate::{
     leadership::{
@@ -79,11 +79,11 @@ async fn run_ticks(node: &Node) -> ! {
             // before it changes the membership.
             if node.admit().is_ok() {
                 node.finish_joint_membership().await;
-                hand_over_to_intact(node, &report).await;
-                hand_over_to_preferred(node, &report, &mut preference).await;
-                hand_over_to_reachable(node, &report).await;
+                transfer_to_intact(node, &report).await;
+                transfer_to_preferred(node, &report, &mut preference).await;
+                transfer_to_reachable(node, &report).await;
             }
-            hand_over_to_closer(node, &report, &mut placement).await;
+            transfer_to_closer(node, &report, &mut placement).await;
         } else {
             leaderless_ticks = if node.hears_leader() { 0 } else { leaderless_ticks + 1 };
             if leaderless_ticks == LEADERLESS_TICKS {
@@ -101,65 +101,65 @@ async fn run_ticks(node: &Node) -> ! {
 
 /// If this leader has corrupt data or a full disk, hands over to a healthy voter. A corrupt leader cannot answer some
 /// reads or send a snapshot, and a full one would soon stop all writes.
-async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
+async fn transfer_to_intact(node: &Node, report: &RaftMetrics) {
     if !node.is_corrupt() && !node.condition.is_full() {
         return;
     }
     let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
     if let Some(to) = others.filter(|id| can_lead(node, report, *id)).max() {
         // A failure is recorded as an event, and a later tick tries again.
-        let _ = node.hand_over_to(to, if node.is_corrupt() { "it has corrupt data" } else { "its disk is full" }).await;
+        let _ = node.transfer_to(to, if node.is_corrupt() { "it has corrupt data" } else { "its disk is full" }).await;
     }
 }
 
 /// If the configuration prefers the highest id, hands over to a voter with a higher id once it has been healthy for a
 /// while.
-async fn hand_over_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
+async fn transfer_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
     if !node.config.raft.leader_preference.is_highest() {
         return;
     }
     if let Some(to) = preference.update(preferred(node, report), Instant::now()) {
         // A failure is recorded as an event, and a later tick tries again.
-        let _ = node.hand_over_to(to, "the configuration prefers the highest id").await;
+        let _ = node.transfer_to(to, "the configuration prefers the highest id").await;
     }
 }
 
 /// Hands over to a replica that a frontend can reach, if no frontend can reach this one.
-async fn hand_over_to_reachable(node: &Node, report: &RaftMetrics) {
+async fn transfer_to_reachable(node: &Node, report: &RaftMetrics) {
     // The replica may have been removed since its offer.
     if let Some(to) = node.frontends.successor(Instant::now())
         && report.membership_config.voter_ids().any(|voter| voter == to)
         && node.why_not_working(report, to).is_none()
     {
         // A failure is recorded as an event, and the frontend asks again.
-        let _ = node.hand_over_to(to, "no frontend reaches the leader, but one reaches that replica").await;
+        let _ = node.transfer_to(to, "no frontend reaches the leader, but one reaches that replica").await;
     }
 }
 
 /// Hands over to a voter that reaches a quorum much sooner, unless the configuration says who should lead.
-async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut Placement) {
+async fn transfer_to_closer(node: &Node, report: &RaftMetrics, placement: &mut Placement) {
     if node.config.raft.leader_preference.is_highest() {
         return;
     }
     let own = *node.peers.quorum_round_trip.lock();
-    // No other replica can be better by the minimum gain, so restart the wait for a handover.
+    // No other replica can be better by the minimum gain, so restart the wait for a transfer.
     if own.is_some_and(|own| own < GAIN_MIN) {
         return placement.interrupt();
     }
     let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
     let best = voters.filter_map(|id| Some((node.peers.get(id).status()?.quorum_round_trip?, id))).min();
-    // If a round trip is unknown, return without restarting the wait for a handover. On a congested link, replies come
+    // If a round trip is unknown, return without restarting the wait for a transfer. On a congested link, replies come
     // in bursts, and a gap between them does not mean that the follower has become a worse choice.
     let Some((own, (theirs, to))) = own.zip(best) else { return };
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
         if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms()) {
-            // This leader is so far from a quorum that trades hardly flow. So skip the checks of a planned handover,
+            // This leader is so far from a quorum that trades hardly flow. So skip the checks of a planned transfer,
             // which protect running trades but take several round trips.
             return node.resign_for(to, &why).await;
         }
         // A failure is recorded as an event, and a later tick tries again.
-        let _ = node.hand_over_to(to, &why).await;
+        let _ = node.transfer_to(to, &why).await;
     }
 }
 

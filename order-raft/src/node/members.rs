@@ -21,7 +21,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 
-use super::{Node, handover::lag_entries};
+use super::{Node, transfer::lag_entries};
 use crate::{
     membership::{is_quorum, joining},
     raft::{
@@ -374,7 +374,7 @@ impl Node {
             // Raft lets a leader remove itself, but the cluster then waits for an election. A transfer first avoids
             // that pause (Raft dissertation, section 4.2.2).
             if replica == self.id() {
-                self.hand_over("this replica is being removed").await.map_err(|error| {
+                self.transfer_leadership("this replica is being removed").await.map_err(|error| {
                     busy(format!(
                         "cannot remove replica {replica}: it leads, and the leadership transfer failed: {}",
                         error.message

@@ -9,7 +9,7 @@
 //!
 //! - [`Node::submit`] puts operations into the log, and returns their outcomes.
 //! - [`Node::read`] answers queries from the applied state, after a quorum has confirmed the leader (`read_index.rs`).
-//! - `members.rs` adds and removes replicas, `handover.rs` transfers the leadership, and `health.rs` describes the
+//! - `members.rs` adds and removes replicas, `transfer.rs` transfers the leadership, and `health.rs` describes the
 //!   replica.
 //!
 //! # Jobs that no request starts
@@ -53,7 +53,6 @@
 mod capacity;
 mod catch_up;
 mod divergence;
-mod handover;
 mod health;
 mod heartbeats;
 mod indexer;
@@ -69,6 +68,7 @@ pub(crate) mod start;
 mod sweeper;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transfer;
 mod upgrade;
 
 use std::{
@@ -84,7 +84,7 @@ use std::{
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
-    api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
+    api::{LOST_CLUSTER_HINT, Role, ServiceAddress, is_restored_after},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
@@ -104,7 +104,7 @@ use tokio::sync::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::{divergence::Comparison, handover::Handover};
+use self::{divergence::Comparison, transfer::TransferState};
 use crate::{
     catalog_sync::{
         gate::{Gate, LeadershipLost},
@@ -166,7 +166,7 @@ pub struct Node {
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
     caller: Caller,
-    handover: Handover,
+    transfer: TransferState,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
     /// The index at which the log ended when this replica last returned or lost its quorum.
@@ -320,7 +320,7 @@ impl Node {
     /// `not_leader`, `no_leader` or `no_quorum`; nothing was proposed.
     pub(crate) fn admit(&self) -> Result<ReplicaStatus, ApiError> {
         let status = self.status();
-        if let Some(successor) = self.handover.successor(status.term) {
+        if let Some(successor) = self.transfer.successor(status.term) {
             let text = format!("the leader is transferring its leadership to replica {successor}; try again");
             return Err(ApiError::new(ErrorKind::NoLeader, text)
                 .with_outcome(CommitStatus::NotApplied)
@@ -333,7 +333,7 @@ impl Node {
         let delay_ms = (round_trip + 3 * *self.peers.quorum_sync_time.lock()).as_millis() as u64;
         status.admit(self.config.raft.quorum_ack_age_max_ms().saturating_add(delay_ms), Instant::now())?;
         if let Some(expected) = self.expected_cluster() {
-            let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_ADVICE}");
+            let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_HINT}");
             return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));
         }
         Ok(status)

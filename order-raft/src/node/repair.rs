@@ -50,8 +50,8 @@ async fn watch_corruption(node: &Node) -> ! {
         let started = Instant::now();
         match prepare(node, part, applied).await {
             Ok(()) => {
-                // If the handover fails, that is recorded as an event, and the other replicas elect a leader.
-                let _ = node.hand_over("it restarts for a repair").await;
+                // If the transfer fails, that is recorded as an event, and the other replicas elect a leader.
+                let _ = node.transfer_leadership("it restarts for a repair").await;
                 // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
                 match part {
                     Part::Log => node.log.fail(corruption),

@@ -19,8 +19,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Node, capacity, catch_up, divergence, handover::Handover, indexer, leader_duties, peer_links, repair, scrub,
-    sweeper, upgrade,
+    Node, capacity, catch_up, divergence, indexer, leader_duties, peer_links, repair, scrub, sweeper,
+    transfer::TransferState, upgrade,
 };
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
@@ -120,7 +120,7 @@ pub(crate) async fn start(
         catalog: Arc::clone(&catalog),
         clock: Arc::default(),
         caller: tls.caller(),
-        handover: Handover::default(),
+        transfer: TransferState::default(),
         followers: Mutex::default(),
         absent_after: watch::Sender::default(),
         found_in_term: 0.into(),

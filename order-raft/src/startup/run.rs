@@ -98,7 +98,7 @@ pub async fn run(
     let stopping = async {
         shutdown.cancelled().await;
         events.note(node.status().term, EventDetails::Stopping);
-        if let Err(error) = node.hand_over("this replica is stopping").await {
+        if let Err(error) = node.transfer_leadership("this replica is stopping").await {
             tracing::info!(%error, "stopping without a leadership transfer; the other replicas must elect a leader");
         }
         listen.cancel();

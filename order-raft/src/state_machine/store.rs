@@ -259,8 +259,8 @@ impl StateDb {
         // A snapshot, a backup or a downgrade can bring a newer state without any record that this program rejects. As
         // the leader, it would then write entries of a version whose rules it does not know.
         if version > NEWEST {
-            let advice = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
-            return Err(self.fault(META, Fault::new(FaultKind::Incompatible, advice)));
+            let hint = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
+            return Err(self.fault(META, Fault::new(FaultKind::Incompatible, hint)));
         }
         let holds =
             self.rows(&[rows::HOLD], IteratorMode::Start).map(|row| Ok(row?.1)).collect::<Result<_, Fault>>()?;

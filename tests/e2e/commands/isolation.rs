@@ -37,7 +37,7 @@ async fn event(cluster: &Local, id: u64, kind: &str) -> Result<Value> {
 /// The newest entry in `bazaar log`.
 fn last_entry(cluster: &Local, id: u64) -> Result<Value> {
     let mut command = Command::new(binary("bazaar"));
-    command.args(["log", "--limit", "1", "--output", "json", "--node", &id.to_string(), "--config"]);
+    command.args(["log", "--limit", "1", "--output", "json", "--replica", &id.to_string(), "--config"]);
     command.arg(cluster.prepared.config());
     Ok(serde_json::from_str::<Value>(&run(command)?.out)?["entries"][0].take())
 }
@@ -148,8 +148,8 @@ async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -
     let mut buy = Command::new(binary("bazaar"));
     buy.args(["buy", "S0", "1", "--key", "k", "--url", &cluster.prepared.url()]);
     let error = run(buy)?.err;
-    let (reason, advice) = error.lines().last().and_then(|line| line.split_once("; ")).context("no advice")?;
-    ensure!(reason.starts_with("error: outcome unknown: ") && advice == "retry safely with --key 'k'", "{error}");
+    let (reason, hint) = error.lines().last().and_then(|line| line.split_once("; ")).context("no hint")?;
+    ensure!(reason.starts_with("error: outcome unknown: ") && hint == "retry safely with --key 'k'", "{error}");
 
     // A leader without a majority votes for any replica with the whole log, so the paused one could take its place. The
     // killed one has missed a trade, and cannot be elected (Raft paper, section 5.4.1).

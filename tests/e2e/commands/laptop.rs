@@ -27,8 +27,8 @@ fn shell(commands: &str) -> Result<String> {
 
 /// Runs the last command that a message advises.
 fn paste(message: &str) -> Result<String> {
-    let advice = message.rsplit_once(" with: ").and_then(|(_, rest)| rest.lines().next());
-    shell(advice.with_context(|| format!("no advice in: {message}"))?)
+    let hint = message.rsplit_once(" with: ").and_then(|(_, rest)| rest.lines().next());
+    shell(hint.with_context(|| format!("no hint in: {message}"))?)
 }
 
 /// Runs a command of `bazaar cluster` that must fail for this reason, and then the command that it advises.
@@ -137,15 +137,15 @@ fn a_start_says_that_it_has_not_applied_an_edit() -> Result<()> {
 }
 
 #[test]
-fn commands_and_their_advice_leave_another_cluster_alone() -> Result<()> {
+fn commands_and_their_hint_leave_another_cluster_alone() -> Result<()> {
     let other = Local::start()?;
     let checkout = Checkout::new()?;
     checkout.run(&format!(
         r#"export PATH=$PWD/target/release:$PATH
         scripts/cluster start; cat data/run/*.pid >pids
         bazaar cluster kill 1 --config '{config}'
-        advice=$(! bazaar cluster resume 1 --data '{data}' 2>&1)
-        eval "${{advice##* with: }}"
+        hint=$(! bazaar cluster resume 1 --data '{data}' 2>&1)
+        eval "${{hint##* with: }}"
         error=$(! bazaar stocks add Stray --price 1 --quantity 1 --url {url} 2>&1)
         grep 'is not known to belong to it' <<<"$error"
         cp '{config}' config/other.toml
@@ -179,7 +179,7 @@ fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     ensure!(!plain.status.success() && plain.err.contains("cluster-credentials/env"), "{plain:?}");
     let directory = cluster.prepared.directory().display();
     let restored = shell(&format!("{commands}\ncd '{directory}'; {own} backup file; {own} restore file --data new"))?;
-    ensure!(restored.contains("--secure"), "the advice would turn off authentication: {restored}");
+    ensure!(restored.contains("--secure"), "the hint would turn off authentication: {restored}");
     let refused =
         shell(&format!("{commands}\n{own} buy Mug 1\nunset BAZAAR_TOKEN\n! {own} buy Mug 1 --output json 2>&1"))?;
     ensure!(refused.contains("unauthenticated") && refused.contains("missing token"), "{refused}");

@@ -54,7 +54,7 @@ async fn start_on_small_disks(count: usize) -> Result<(Cluster, Vec<SmallDisk>)>
 
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
-async fn a_leader_with_a_full_disk_hands_over_and_stays_up() -> Result<()> {
+async fn a_leader_with_a_full_disk_transfers_leadership_and_stays_up() -> Result<()> {
     let (mut cluster, disks) = start_on_small_disks(1).await?;
     cluster.transfer(1).await?;
     let ballast = disks[0].fill()?;

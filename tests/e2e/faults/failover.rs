@@ -64,7 +64,7 @@ async fn a_suspended_leader_is_replaced() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_leader_hands_over_before_it_stops() -> Result<()> {
+async fn a_leader_transfers_leadership_before_it_stops() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     for _ in 0..3 {
         let stopped = cluster.leader().await?;
@@ -144,7 +144,7 @@ async fn reconnects_to_a_dead_replica_are_limited_and_logged() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_leader_that_no_frontend_can_reach_hands_over() -> Result<()> {
+async fn a_leader_that_no_frontend_can_reach_transfers_leadership() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
     let hidden = REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")?;

@@ -25,8 +25,8 @@ use tokio::time::timeout;
 use crate::{
     api::frontend::{client, get_json, post_json, send},
     output::{
-        advice,
-        exit::{CliError, Exit, Failure, advised},
+        exit::{CliError, Exit, Failure, with_hint},
+        hint,
     },
 };
 
@@ -185,7 +185,9 @@ pub fn must_be_permitted<'a, T: 'a>(
     // `failures` is `None` if at least one response succeeded.
     let failures: Option<Vec<&Failure>> = responses.into_iter().map(|response| response.as_ref().err()).collect();
     match failures.into_iter().flatten().find(|failure| failure.is_denied()) {
-        Some(failure) => Err(CliError::caused_by(failure, format!("cannot access the replicas: {}", advised(failure)))),
+        Some(failure) => {
+            Err(CliError::caused_by(failure, format!("cannot access the replicas: {}", with_hint(failure))))
+        }
         None => Ok(()),
     }
 }
@@ -235,7 +237,7 @@ pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliE
     let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) else { return Ok(()) };
     Err(CliError::new(
         Exit::Unavailable,
-        format!("replica {id} is isolated; reconnect it with: {}", advice::command("cluster heal")),
+        format!("replica {id} is isolated; reconnect it with: {}", hint::command("cluster heal")),
     ))
 }
 
@@ -250,10 +252,8 @@ pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
             Ok(leader) => return Ok(leader),
             Err(problem) if Instant::now() >= deadline => {
                 let seconds = HEALTHY_TIMEOUT.as_secs();
-                let message = format!(
-                    "the cluster is not healthy after {seconds} s: {problem}; see {}",
-                    advice::quoted("status")
-                );
+                let message =
+                    format!("the cluster is not healthy after {seconds} s: {problem}; see {}", hint::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message))
             }
             Err(_) => tokio::time::sleep(HEALTHY_POLL_INTERVAL).await,

@@ -14,7 +14,7 @@ use super::{
     admin::Replica,
     election::{self, POLL_INTERVAL},
 };
-use crate::output::{advice, exit::Failure, terminal::print_note};
+use crate::output::{exit::Failure, hint, terminal::print_note};
 
 /// How long after its return a command waits for a replica. The catch-up itself goes on.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
             return Err(format!("replica {id} cannot catch up yet: {obstacle}"));
         }
         if election::now() - since > TIMEOUT.as_millis() as UnixMs {
-            let status = advice::command("status");
+            let status = hint::command("status");
             return Err(format!("replica {id} has not caught up after {} s; see: {status}", TIMEOUT.as_secs()));
         }
         sleep(5 * POLL_INTERVAL).await;

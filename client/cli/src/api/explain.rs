@@ -3,20 +3,21 @@
 use bazaar_protocol::{ApiError, ErrorKind};
 
 use crate::output::{
-    advice, counted,
-    exit::{Failure, advised},
+    counted,
+    exit::{Failure, with_hint},
+    hint,
 };
 
 /// Says what failed and what to do next. `url` is the process that did not answer as expected.
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     match failure {
-        Failure::Refused(_) if !advice::is_local() => {
-            format!("cannot connect to {url}; see {}", advice::quoted("status"))
+        Failure::Refused(_) if !hint::is_local() => {
+            format!("cannot connect to {url}; see {}", hint::quoted("status"))
         }
         Failure::Refused(_) => {
-            format!("cannot connect to {url}; start a cluster with {}, or check --url", advice::quoted("cluster start"))
+            format!("cannot connect to {url}; start a cluster with {}, or check --url", hint::quoted("cluster start"))
         }
-        Failure::Timeout => format!("no response from {url} in time; see {}", advice::quoted("status")),
+        Failure::Timeout => format!("no response from {url} in time; see {}", hint::quoted("status")),
         Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
         }
@@ -24,14 +25,14 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
         // The server's message for this error gives advice to HTTP clients, which does not help on the command line.
         Failure::Api(error) if error.stale_available => {
-            format!("the catalog has no current values; see {}", advice::quoted("status"))
+            format!("the catalog has no current values; see {}", hint::quoted("status"))
         }
         Failure::Api(error) if !error.lines.is_empty() => {
             format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
         }
         Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{}; {step}", error.reason()),
-            None => advised(failure),
+            None => with_hint(failure),
         },
         Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
     }
@@ -39,20 +40,20 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
 
 /// The message for a failed TLS handshake with `url`.
 pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
-    format!("cannot connect to {url}: {}", advised(&Failure::Untrusted(why.clone())))
+    format!("cannot connect to {url}: {}", with_hint(&Failure::Untrusted(why.clone())))
 }
 
 /// Suggests what a user of the command line can do about an error of the API. The server's own message cannot do that,
 /// because it is written for all kinds of clients.
 fn next_step(error: &ApiError) -> Option<String> {
     match error.kind {
-        ErrorKind::StockNotFound => Some(format!("list all stocks with {}", advice::quoted("stocks"))),
+        ErrorKind::StockNotFound => Some(format!("list all stocks with {}", hint::quoted("stocks"))),
         ErrorKind::KeyNotFound => Some("no trade was decided under this key yet".into()),
-        ErrorKind::OrderNotFound => Some(format!("list the newest orders with {}", advice::quoted("orders"))),
-        ErrorKind::BasketNotFound => Some(format!("list the open holds with {}", advice::quoted("basket holds"))),
-        ErrorKind::StockClosed => Some(format!("its manager can open it with {}", advice::quoted("stocks open"))),
+        ErrorKind::OrderNotFound => Some(format!("list the newest orders with {}", hint::quoted("orders"))),
+        ErrorKind::BasketNotFound => Some(format!("list the open holds with {}", hint::quoted("basket holds"))),
+        ErrorKind::StockClosed => Some(format!("its manager can open it with {}", hint::quoted("stocks open"))),
         ErrorKind::AccountRequired => Some("use --account".into()),
-        _ if matches!(error.code, 503 | 507) => Some(format!("see {}", advice::quoted("status"))),
+        _ if matches!(error.code, 503 | 507) => Some(format!("see {}", hint::quoted("status"))),
         _ => None,
     }
 }
@@ -69,12 +70,12 @@ mod tests {
     fn the_next_step_follows_from_the_kind_and_not_from_the_message() {
         for message in ["no leader", "try again", "see 'bazaar init'"] {
             let error = ApiError::new(ErrorKind::NoLeader, message);
-            assert_eq!(shown(error.clone()), format!("{message}; see {}", advice::quoted("status")));
+            assert_eq!(shown(error.clone()), format!("{message}; see {}", hint::quoted("status")));
             let has_older_value = ApiError { stale_available: true, ..error };
             assert!(!shown(has_older_value).contains(message));
         }
         let advised = ApiError::new(ErrorKind::NoQuorum, "need 2; try again");
-        assert_eq!(shown(advised), format!("need 2; see {}", advice::quoted("status")));
+        assert_eq!(shown(advised), format!("need 2; see {}", hint::quoted("status")));
         assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
     }
 

@@ -65,8 +65,9 @@ use trader::Trader;
 use crate::{
     api::frontend::Frontend,
     output::{
-        Printer, advice,
+        Printer,
         exit::{CliError, Exit},
+        hint,
         terminal::{Signals, print_note},
     },
 };
@@ -174,7 +175,7 @@ impl Load {
                     .complaints
                     .first()
                     .cloned()
-                    .unwrap_or_else(|| format!("see {}", advice::quoted("status")))
+                    .unwrap_or_else(|| format!("see {}", hint::quoted("status")))
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     api::frontend::CacheCounts,
-    output::{Report, advice, counted},
+    output::{Report, counted, hint},
 };
 
 /// How many problems a report describes in words. Further problems are only counted.
@@ -103,10 +103,7 @@ pub struct LoadReport {
 
 /// The line that tells the user how to find out whether the trade with this key happened.
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
-    format!(
-        "outcome of a trade unknown; look it up with: {}",
-        advice::command("order").arguments(format!("--key {key}"))
-    )
+    format!("outcome of a trade unknown; look it up with: {}", hint::command("order").arguments(format!("--key {key}")))
 }
 
 impl LoadReport {
@@ -187,7 +184,7 @@ impl LoadReport {
         if parts.is_empty() {
             return None;
         }
-        Some(format!("the workload found {}; run {} next", parts.join(", "), advice::quoted("check")))
+        Some(format!("the workload found {}; run {} next", parts.join(", "), hint::quoted("check")))
     }
 }
 

@@ -11,7 +11,7 @@ use stock_bazaar::{
 };
 
 use super::{FAILURE_PAUSE, LoadState, record::Record, report::Request};
-use crate::output::exit::advised;
+use crate::output::exit::with_hint;
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
 const TRADE_QUANTITY_MAX: u64 = 10;
@@ -114,7 +114,7 @@ impl Trader {
                 Some(lookup.quantity)
             }
             Err(failure) => {
-                report.fail(Request::Lookup, format!("cannot look up {name}: {}", advised(&failure)));
+                report.fail(Request::Lookup, format!("cannot look up {name}: {}", with_hint(&failure)));
                 None
             }
         }
@@ -166,7 +166,7 @@ impl Trader {
                 // Random trades can exhaust or overfill a stock, so these rejections are correct results.
                 Some(ErrorKind::InsufficientQuantity | ErrorKind::QuantityLimit) => report.rejected += 1,
                 _ => {
-                    report.fail(Request::Trade, format!("cannot trade {}: {}", body.name, advised(&failure)));
+                    report.fail(Request::Trade, format!("cannot trade {}: {}", body.name, with_hint(&failure)));
                 }
             },
         }

@@ -5,7 +5,7 @@ use std::{ffi::OsString, fs, path::PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::ClusterDirectory;
-use crate::{api::access::AccessArgs, output::advice::path_word};
+use crate::{api::access::AccessArgs, output::hint::path_word};
 
 /// The file with the token itself.
 pub(crate) const TOKEN_FILE: &str = "client.token";

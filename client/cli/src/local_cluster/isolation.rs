@@ -15,8 +15,8 @@ use super::{LocalCluster, Name, Outcome, PAUSE, Running};
 use crate::{
     api::election,
     output::{
-        advice,
         exit::{CliError, Exit, Failure},
+        hint,
     },
 };
 
@@ -44,7 +44,7 @@ impl LocalCluster {
             None => {
                 bail!(CliError::new(
                     Exit::Unavailable,
-                    format!("{name} does not answer; see: {}", advice::command("cluster status"))
+                    format!("{name} does not answer; see: {}", hint::command("cluster status"))
                 ))
             }
         }
@@ -109,7 +109,7 @@ impl LocalCluster {
             ensure!(
                 Instant::now() < deadline,
                 "{name} does not react to the signal; see: {}",
-                advice::command("cluster status")
+                hint::command("cluster status")
             );
             sleep(PAUSE).await;
         }

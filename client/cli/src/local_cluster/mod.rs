@@ -76,8 +76,9 @@ use crate::{
     context::{Context, reachable},
     location::{config_of, implied_data, resolved},
     output::{
-        advice, counted,
+        counted,
         exit::{CliError, Exit, Failure},
+        hint,
         terminal::print_note,
     },
 };
@@ -132,15 +133,15 @@ impl LocalArgs {
             let data = cluster.data().display();
             let why = match running_data(context) {
                 Some(other) => {
-                    format!("no cluster in {data}; for the one that runs, add --data {}", advice::path_word(&other))
+                    format!("no cluster in {data}; for the one that runs, add --data {}", hint::path_word(&other))
                 }
-                None if !advice::is_local() => format!(
+                None if !hint::is_local() => format!(
                     "no cluster in {data}; this command is for a local cluster, so control an installed one {}",
-                    advice::BY_THE_GUIDE
+                    hint::BY_THE_GUIDE
                 ),
                 None => format!(
                     "no cluster in {data}; check --data, or start a cluster with: {}",
-                    advice::command("cluster start")
+                    hint::command("cluster start")
                 ),
             };
             bail!(CliError::new(Exit::Unavailable, why));
@@ -195,7 +196,7 @@ impl LocalCluster {
             "{} was deleted or moved, but its processes still run: {}; stop them with: {}",
             self.data().display(),
             left.join(", "),
-            advice::command("cluster stop")
+            hint::command("cluster stop")
         )
     }
 
@@ -220,7 +221,7 @@ impl LocalCluster {
                     let data = self.data().display();
                     stopped.push(format!(
                         "{name} is not running in {data} (--data); start it with: {}",
-                        advice::command("cluster start")
+                        hint::command("cluster start")
                     ));
                 }
                 Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
@@ -318,10 +319,7 @@ impl LocalCluster {
             }
             sleep(PAUSE).await;
         }
-        bail!(CliError::new(
-            Exit::Unavailable,
-            format!("there is no leader; see: {}", advice::command("cluster status"))
-        ))
+        bail!(CliError::new(Exit::Unavailable, format!("there is no leader; see: {}", hint::command("cluster status"))))
     }
 
     /// Waits until the replicas have dealt with the loss of `victim` at the time `since`, and returns what they did.
@@ -358,7 +356,7 @@ impl LocalCluster {
         }
         let lines = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         if lines.is_empty() {
-            let why = format!("all replicas are stopped or paused; see: {}", advice::command("cluster status"));
+            let why = format!("all replicas are stopped or paused; see: {}", hint::command("cluster status"));
             bail!(CliError::new(Exit::Unavailable, why));
         }
         Ok(lines.join("\n"))
@@ -524,7 +522,7 @@ impl LocalCluster {
         {
             bail!(
                 "the data of all replicas is gone; put it back, restore a backup, or start afresh with: {}",
-                advice::command("cluster reset")
+                hint::command("cluster reset")
             );
         }
         // An empty replica becomes ready only after the user has made it a member. So stop waiting, and say how.
@@ -534,8 +532,8 @@ impl LocalCluster {
             print_note(&format!(
                 "{name} has a new data directory and does not vote; if the others have their data, run \
                  {}, or {} if it was a member before",
-                advice::quoted(format!("members add {id}")),
-                advice::quoted(format!("members replace {id}"))
+                hint::quoted(format!("members add {id}")),
+                hint::quoted(format!("members replace {id}"))
             ));
             return Ok(None);
         }
@@ -550,11 +548,11 @@ impl LocalCluster {
             if all.iter().flatten().filter(|health| health.role == Role::Joining).count() * 2 >= all.len() {
                 let why = format!(
                     "most replicas have no usable data, so the cluster cannot start; see: {}",
-                    advice::help("recover")
+                    hint::help("recover")
                 );
                 bail!(CliError::new(Exit::Unavailable, why));
             }
-            print_note(&format!("if it must be replaced, run: {}", advice::command(format!("cluster replace {id}"))));
+            print_note(&format!("if it must be replaced, run: {}", hint::command(format!("cluster replace {id}"))));
             return Ok(None);
         }
         // The process answers, so it has started. Stop waiting if it is removed or isolated, or if most replicas are
@@ -563,12 +561,12 @@ impl LocalCluster {
             if let Name::Replica(id) = name
                 && catch_up::is_removed(id, &self.responsive_replicas()?).await
             {
-                print_note(&format!("{name} is not a member of the cluster; see: {}", advice::help("members add")));
+                print_note(&format!("{name} is not a member of the cluster; see: {}", hint::help("members add")));
                 return Ok(None);
             }
             let isolated = self.isolated().await?;
             let reconnect =
-                |id| format!("replica-{id} is isolated; reconnect it with: {}", advice::command("cluster heal"));
+                |id| format!("replica-{id} is isolated; reconnect it with: {}", hint::command("cluster heal"));
             if let Name::Replica(id) = name
                 && isolated.contains(&id)
             {
@@ -610,7 +608,7 @@ fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Res
             let count = counted(frontends, "frontend");
             let why = format!(
                 "unknown {name}; the cluster has {count}, see {}",
-                advice::command("cluster start").arguments("--frontends").quoted()
+                hint::command("cluster start").arguments("--frontends").quoted()
             );
             bail!(CliError::new(Exit::Usage, why));
         }
@@ -632,9 +630,9 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
 /// The command that applies `verb` to a process, such as `bazaar cluster restart 3`, for use in advice.
 pub fn command_line(verb: Verb, name: Name) -> String {
     match name {
-        _ if verb == Verb::Heal => advice::command("cluster heal").to_string(),
-        Name::Replica(id) => advice::command(format!("cluster {verb} {id}")).to_string(),
-        _ => advice::command(format!("cluster {verb} {name}")).to_string(),
+        _ if verb == Verb::Heal => hint::command("cluster heal").to_string(),
+        Name::Replica(id) => hint::command(format!("cluster {verb} {id}")).to_string(),
+        _ => hint::command(format!("cluster {verb} {name}")).to_string(),
     }
 }
 
@@ -647,9 +645,9 @@ pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
 
 /// Makes advice such as `bazaar cluster stop` name the running cluster's data directory, if that is not the default
 /// one. This is for commands that have no `--data` of their own to select a cluster.
-pub(crate) fn advise_on_running_cluster(context: &Context) {
+pub(crate) fn hint_at_running_cluster(context: &Context) {
     if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {
-        advice::name_data(&data);
+        hint::name_data(&data);
     }
 }
 

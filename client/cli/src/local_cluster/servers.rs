@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
-    output::advice,
+    output::hint,
     system::shares_namespace,
 };
 
@@ -113,7 +113,7 @@ impl Server {
                 Some(Running { pid, label }) => format!(
                     "stop the cluster whose {} has it (pid {pid}) with: {}",
                     label.name,
-                    advice::command("cluster stop").data(&label.data).config(&label.config)
+                    hint::command("cluster stop").data(&label.data).config(&label.config)
                 ),
             };
             bail!(
@@ -134,7 +134,7 @@ impl Server {
                     "{listener} has moved to {}, but {} still uses {old}; restart all processes with: {}",
                     listener.address,
                     other.label.name,
-                    advice::command("cluster restart")
+                    hint::command("cluster restart")
                 );
             }
         }

@@ -21,7 +21,7 @@ pub fn flags_to_check(failure: &Failure) -> Option<&'static str> {
 }
 
 /// Describes a failed request, with the flags to check if access was denied.
-pub fn advised(failure: &Failure) -> String {
+pub fn with_hint(failure: &Failure) -> String {
     flags_to_check(failure).map_or_else(|| failure.to_string(), |flags| format!("{failure}; {flags}"))
 }
 

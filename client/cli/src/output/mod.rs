@@ -9,7 +9,7 @@
 //! - This file has the printer, and helpers for tables and for the files that commands write.
 //! - [`terminal`] writes notes, errors and progress to standard error. It also asks questions and handles Ctrl-C.
 //! - [`exit`] says why a request failed, and which exit code an error gets.
-//! - [`advice`] builds the commands that messages recommend, with the flags that select the user's cluster.
+//! - [`hint`] builds the commands that messages recommend, with the flags that select the user's cluster.
 //! - [`verdicts`] is a report of checks that pass or fail, and [`chart`] draws measurements as SVG.
 //!
 //! # Invariants
@@ -28,9 +28,9 @@
 //!
 //! Begin reading at [`Printer::print`], and continue with [`exit::Exit::of`].
 
-pub mod advice;
 pub mod chart;
 pub mod exit;
+pub mod hint;
 pub mod terminal;
 pub mod verdicts;
 

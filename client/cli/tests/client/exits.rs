@@ -31,7 +31,7 @@ async fn every_exit_code_comes_with_the_next_step() {
 }
 
 #[tokio::test]
-async fn a_value_of_the_user_is_not_taken_for_advice() {
+async fn a_value_of_the_user_is_not_taken_for_hint() {
     let fake = Fake::start().await;
     let output = bazaar(&fake, &["account", "bazaar x"]).await;
     ended(&output, 2, "'bazaar x'");
@@ -125,7 +125,7 @@ async fn errors_explain_invalid_arguments() {
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "-1"]).await, 2, "whole number from 1");
     ended(&bazaar(&fake, &["order", "abc"]).await, 2, "give a whole number");
     ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "give a whole number");
-    ended(&bazaar(&fake, &["log", "--node", "9", "--config", &config]).await, 2, "unknown replica 9");
+    ended(&bazaar(&fake, &["log", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
     ended(&bazaar(&fake, &["backup", "b", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
 }
 

@@ -309,7 +309,7 @@ pub fn is_restored_after(cluster: &str, other: &str) -> bool {
 }
 
 /// The advice for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
-pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
+pub const LOST_CLUSTER_HINT: &str = "start the replicas with their data directories, or restore a backup; to give that \
      cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
 
 /// The digest of a replica's orders.

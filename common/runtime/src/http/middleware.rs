@@ -31,7 +31,7 @@ use crate::{
     security::{
         audit::{self, Remote},
         auth::Sender,
-        other_sites::{self, AllowedHosts},
+        cross_site::{self, AllowedHosts},
     },
     telemetry::{
         request_context::{RequestContext, RequestId},
@@ -213,7 +213,7 @@ impl HttpService {
         if header_bytes > HEADER_BYTES_MAX {
             return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 16 KiB"));
         }
-        other_sites::check(request, hosts, self.is_public()).map_err(|why| ApiError::new(ErrorKind::Forbidden, why))?;
+        cross_site::check(request, hosts, self.is_public()).map_err(|why| ApiError::new(ErrorKind::Forbidden, why))?;
         // On a public listener, `admit` checks the query after the token.
         if self.is_public() {
             return Ok(());

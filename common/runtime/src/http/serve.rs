@@ -39,7 +39,7 @@ use crate::{
     process::open_files,
     security::{
         audit::{self, Remote},
-        other_sites::AllowedHosts,
+        cross_site::AllowedHosts,
         tls::{HandshakeError, Listener, Peer, TlsAcceptor},
     },
     telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},

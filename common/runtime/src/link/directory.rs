@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
-    api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
+    api::{LOST_CLUSTER_HINT, Role, ServiceAddress, is_restored_after},
     internal::StatusReport,
     status::events::{CheckResult, HealthCheck},
 };
@@ -229,7 +229,7 @@ impl Directory {
 
     /// Returns a message for the operator if waiting will not bring a leader: the replicas have no data, belong to
     /// another cluster, or reject this process.
-    pub fn lasting_problem(&self) -> Option<String> {
+    pub fn persistent_problem(&self) -> Option<String> {
         if self.leader().is_some() || self.successor().is_some() {
             return None;
         }
@@ -239,10 +239,10 @@ impl Directory {
         match (&self.cluster, self.other_cluster()) {
             (None, _) if are_empty => Some("the cluster is not initialized; if it is new, run 'bazaar init'".into()),
             (Some(own), _) if are_empty => {
-                Some(format!("no replica has the data of cluster {own}; {LOST_CLUSTER_ADVICE}"))
+                Some(format!("no replica has the data of cluster {own}; {LOST_CLUSTER_HINT}"))
             }
             (Some(own), Some(other)) => {
-                Some(format!("the replicas belong to cluster {other}, not to {own}; {LOST_CLUSTER_ADVICE}"))
+                Some(format!("the replicas belong to cluster {other}, not to {own}; {LOST_CLUSTER_HINT}"))
             }
             _ if self.failures().filter(|(_, error)| error.needs_operator()).count() > total / 2 => Some(format!(
                 "most replicas reject this process{}; check the certificates and the configuration",
@@ -262,7 +262,7 @@ impl Directory {
     /// Builds the error that clients get while there is no [`Self::leader`]. Its kind is `no_quorum` if too few
     /// replicas are reachable, and `no_leader` if the cause is another or needs an operator.
     pub fn why_no_leader(&self) -> ApiError {
-        if let Some(problem) = self.lasting_problem() {
+        if let Some(problem) = self.persistent_problem() {
             return ApiError::new(ErrorKind::NoLeader, problem);
         }
         let total = self.voters().count();
@@ -364,7 +364,7 @@ mod tests {
             assert_eq!(directory.successor(), None);
             directory.reported(3, &"restored-a".into(), StatusReport { ready: false, ..leading(3, 5) });
             assert_eq!(directory.successor(), successor);
-            assert_eq!(directory.lasting_problem().is_some(), successor.is_none());
+            assert_eq!(directory.persistent_problem().is_some(), successor.is_none());
             directory.failed(1, CallError::Refused);
             assert_eq!(directory.successor(), None, "one replica is not a majority");
         }

@@ -5,7 +5,7 @@
 //! - Strangers on the network. [`tls`] encrypts connections, and a certificate tells an internal listener which process
 //!   or operator calls.
 //! - Clients that want more than they are allowed. [`auth`] checks the token of a request, its scopes and its account.
-//! - Websites that misuse the browser of a visitor. [`other_sites`] refuses their requests, also in a cluster without
+//! - Websites that misuse the browser of a visitor. [`cross_site`] refuses their requests, also in a cluster without
 //!   TLS.
 //!
 //! [`audit`] logs refusals and the actions of operators. `reload.rs` loads changed certificates and tokens without a
@@ -25,6 +25,6 @@ pub mod agreement;
 pub(crate) mod args;
 pub mod audit;
 pub mod auth;
-pub mod other_sites;
+pub mod cross_site;
 pub(crate) mod reload;
 pub mod tls;

@@ -36,7 +36,7 @@ async fn one_invalid_operation_keeps_the_whole_call_out_of_the_log() {
 }
 
 #[tokio::test]
-async fn a_leader_that_hands_over_gives_no_trade_read_lease_or_backup_until_it_has_given_up() {
+async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_until_it_has_given_up() {
     let cluster = Cluster::start(2).await;
     let node = &cluster.node;
     cluster.release(u64::MAX);
@@ -48,9 +48,9 @@ async fn a_leader_that_hands_over_gives_no_trade_read_lease_or_backup_until_it_h
     // An attempt ends early only if the successor has answered late.
     let transfer = in_time(async {
         loop {
-            let mut attempt = Box::pin(node.hand_over_to(successor.id, "a test"));
+            let mut attempt = Box::pin(node.transfer_to(successor.id, "a test"));
             let has_begun = poll_fn(|context| match attempt.as_mut().poll(context) {
-                Poll::Pending if node.handover.successor(node.status().term).is_none() => Poll::Pending,
+                Poll::Pending if node.transfer.successor(node.status().term).is_none() => Poll::Pending,
                 polled => Poll::Ready(polled.is_pending()),
             });
             if has_begun.await {
@@ -94,7 +94,7 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     for earlier in ["bazaar-1", "restored-a"] {
         assert_eq!(in_time(admit_after_call(earlier)).await, Ok(()), "{earlier}");
     }
-    let text = format!("the replicas lack the data of the catalog's cluster restored-z; {LOST_CLUSTER_ADVICE}");
+    let text = format!("the replicas lack the data of the catalog's cluster restored-z; {LOST_CLUSTER_HINT}");
     let refusal = ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied);
     assert_eq!(in_time(admit_after_call("restored-z")).await, Err(refusal));
 }

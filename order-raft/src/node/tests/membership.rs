@@ -83,7 +83,7 @@ async fn a_leader_is_not_removed_unless_another_voter_has_taken_over() {
 }
 
 #[tokio::test]
-async fn trades_go_on_after_a_handover_to_a_voter_that_is_silent_or_stores_nothing() {
+async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothing() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
     cluster.release(u64::MAX);
@@ -95,9 +95,9 @@ async fn trades_go_on_after_a_handover_to_a_voter_that_is_silent_or_stores_nothi
     cluster.write(vec![buy(1)]).await;
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
-    let transfer = in_time(node.hand_over_to(silent.id, "a test")).await;
+    let transfer = in_time(node.transfer_to(silent.id, "a test")).await;
     assert_eq!(transfer, failed(&format!("replica 1 at {} does not answer", silent.address)));
-    let transfer = despite_late_answers(async || node.hand_over_to(stuck.id, "a test").await).await;
+    let transfer = despite_late_answers(async || node.transfer_to(stuck.id, "a test").await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
 }

@@ -268,7 +268,7 @@ impl Cluster {
     async fn wait_for_catch_up(&self, id: RaftId) {
         let has_caught_up = || {
             let report = self.node.raft_metrics();
-            report.last_log_index == Some(self.state.applied_index()) && handover::lag_entries(&report, id) == Some(0)
+            report.last_log_index == Some(self.state.applied_index()) && transfer::lag_entries(&report, id) == Some(0)
         };
         wait_until("the follower has the whole log", has_caught_up).await;
     }

@@ -149,13 +149,13 @@ async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
     cluster.wait_for_catch_up(voter.id).await;
     voter.answer(Answers::Heartbeats);
     learner.answer(Answers::Heartbeats);
-    let lag = members::PROMOTE_LAG_ENTRIES_MAX.max(handover::LAG_ENTRIES_MAX) + 1;
+    let lag = members::PROMOTE_LAG_ENTRIES_MAX.max(transfer::LAG_ENTRIES_MAX) + 1;
     cluster.write_entries(lag).await;
     cluster.wait_for_catch_up(cluster.followers[1].id).await;
 
     let lacks = busy(format!("replica 3 still lacks {lag} log entries; try again when it has caught up"));
     cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
-    let transfer = despite_late_answers(async || cluster.node.hand_over_to(voter.id, "a test").await).await;
+    let transfer = despite_late_answers(async || cluster.node.transfer_to(voter.id, "a test").await).await;
     let text = "replica 1 lags too far behind to take over; try again when it has caught up";
     assert_eq!(transfer, Err(ApiError::new(ErrorKind::TransferFailed, text)));
 }

@@ -21,7 +21,7 @@ use crate::{
         stats::Errors,
         table::{ResultRow, results_table},
     },
-    output::{Report, advice, counted, terminal},
+    output::{Report, counted, hint, terminal},
 };
 
 /// The upper bound of `--connections`. Each connection needs a local port, and Linux offers about 28,000 by default.
@@ -110,7 +110,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
     let bench = async |stocks| terminal::interruptible(warm_up_and_measure(context, &args, stocks)).await;
     let report = args.stocks.run(context, policy.into(), bench).await?;
     context.printer.print(&report);
-    ensure!(report.operations > 0, "no request succeeded; see {}", advice::quoted("status"));
+    ensure!(report.operations > 0, "no request succeeded; see {}", hint::quoted("status"));
     ensure!(report.errors.is_empty(), "found {}", counted(report.errors.values().sum::<u64>(), "error"));
     Ok(())
 }

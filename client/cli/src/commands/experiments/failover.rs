@@ -37,11 +37,11 @@ use crate::{
     },
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
-        Report, advice,
+        Report,
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
-        make_directory, or_dash,
+        hint, make_directory, or_dash,
         terminal::live_line,
         verdicts::CheckReport,
         write_file, write_json,
@@ -248,7 +248,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     guard.cluster().must_run_all(&replicas)?;
-    ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", advice::quoted("members add"));
+    ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", hint::quoted("members add"));
     context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
     // Each run has its own file, so that it does not overwrite the evidence of a failed one.
     let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
@@ -393,7 +393,7 @@ impl Experiment<'_> {
             Aftermath::SameLeader => Ok(None),
             Aftermath::Failover(failover) => Ok(Some(failover)),
             Aftermath::NoMajority { .. } | Aftermath::NoLeader => {
-                bail!("there is no new leader; see {}", advice::quoted("status"))
+                bail!("there is no new leader; see {}", hint::quoted("status"))
             }
         }
     }

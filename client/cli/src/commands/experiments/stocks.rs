@@ -23,8 +23,9 @@ use crate::{
     },
     context::Context,
     output::{
-        advice, counted,
+        counted,
         exit::{CliError, Exit, Failure},
+        hint,
         terminal::{self, Signals, print_note},
     },
 };
@@ -126,7 +127,7 @@ impl StockArgs {
         if let Some(name) = self.stock.iter().find(|name| find(name).is_none()) {
             bail!(CliError::new(
                 Exit::Refused,
-                format!("stock {name} not found; list all with {}", advice::quoted("stocks"))
+                format!("stock {name} not found; list all with {}", hint::quoted("stocks"))
             ));
         }
         if let Some(stock) = self.stock.iter().filter_map(find).find(|stock| !policy.can_use(stock)) {
@@ -156,7 +157,7 @@ impl StockArgs {
             // A short outage must not make an experiment trade the user's stocks.
             Err(error) if is_required || is_outage(&error) => {
                 let next = if is_outage(&error) {
-                    format!("see {}", advice::quoted("status"))
+                    format!("see {}", hint::quoted("status"))
                 } else {
                     "a token needs the scopes admin and trade".into()
                 };
@@ -175,7 +176,7 @@ impl StockArgs {
 fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<StockName>> {
     // Leave out the stocks that another experiment has added, because it may remove them during this run.
     listed.retain(|stock| !is_own_stock(&stock.name));
-    ensure!(!listed.is_empty(), "there are no stocks; add one with {}", advice::quoted("stocks add"));
+    ensure!(!listed.is_empty(), "there are no stocks; add one with {}", hint::quoted("stocks add"));
     listed.retain(|stock| policy.can_use(stock));
     ensure!(!listed.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
     Ok(listed.iter().map(|stock| stock.name).collect())
@@ -273,7 +274,7 @@ impl<'a> OwnStocks<'a> {
             {
                 print_note(&format!(
                     "cannot remove a stock ({failure}); try again with: {}",
-                    advice::command(format!("stocks remove {name}"))
+                    hint::command(format!("stocks remove {name}"))
                 ));
             }
         }

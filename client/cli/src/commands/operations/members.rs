@@ -16,9 +16,9 @@ use crate::{
     api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     output::{
-        Report, advice,
-        exit::{CliError, Exit, Failure, advised},
-        or_dash, table, table_text, terminal, verdict_cell,
+        Report,
+        exit::{CliError, Exit, Failure, with_hint},
+        hint, or_dash, table, table_text, terminal, verdict_cell,
     },
 };
 use stock_bazaar::retry::retrying;
@@ -147,7 +147,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             if cluster.current().await?.iter().any(|member| member.id == id && member.voter) {
                 bail!(
                     "replica {id} is already a member; if it lost its data, run: {}",
-                    advice::command(format!("members replace {id}"))
+                    hint::command(format!("members replace {id}"))
                 );
             }
             (format!("added replica {id}"), cluster.add(id).await?)
@@ -191,7 +191,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     if !cluster.current().await?.iter().any(|member| member.id == id) {
         bail!(CliError::new(
             Exit::Refused,
-            format!("replica {id} is not a member; see {}", advice::quoted("members list"))
+            format!("replica {id} is not a member; see {}", hint::quoted("members list"))
         ));
     }
     let checked = cluster.change(&MemberChange::CheckStop { id }).await;
@@ -225,7 +225,7 @@ impl Cluster {
             // This replica names the last leader that it knew, but no leader has answered. So show no leader.
             return Ok(Members { leader: None, ..members });
         }
-        bail!(CliError::new(Exit::Unavailable, format!("no replica answers; see {}", advice::quoted("status"))))
+        bail!(CliError::new(Exit::Unavailable, format!("no replica answers; see {}", hint::quoted("status"))))
     }
 
     /// Reads the members from the leader, and waits for an election if necessary. Decisions must use this list, because
@@ -241,7 +241,7 @@ impl Cluster {
             match replica.health().await {
                 Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
                 Err(failure) if failure.is_denied() => {
-                    why = format!("replica {} may lead: {}", replica.id, advised(&failure))
+                    why = format!("replica {} may lead: {}", replica.id, with_hint(&failure))
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -274,7 +274,7 @@ impl Cluster {
     async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         if !self.current().await?.iter().any(|member| member.id == id) {
-            bail!("replica {id} is not a member; add it with: {}", advice::command(format!("members add {id}")));
+            bail!("replica {id} is not a member; add it with: {}", hint::command(format!("members add {id}")));
         }
         // The operator has usually just started it.
         let health = retrying(START_TIMEOUT, || replica.health()).await.result.map_err(|failure| {
@@ -363,7 +363,7 @@ impl Cluster {
                 },
             };
             if began.elapsed() > CHANGE_TIMEOUT {
-                let message = format!("cannot change the members: {why}; see {}", advice::quoted("status"));
+                let message = format!("cannot change the members: {why}; see {}", hint::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message));
             }
             if !has_noted && began.elapsed() > NOTE_PERIOD {

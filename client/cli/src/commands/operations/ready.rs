@@ -15,7 +15,7 @@ use crate::{
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit, Failure, advised},
+        exit::{CliError, Exit, Failure, with_hint},
     },
 };
 
@@ -97,7 +97,7 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
             let Err(failure) = answer else { return Ok(()) };
             let url = process.url();
             if failure.is_denied() {
-                bail!(CliError::caused_by(&failure, format!("cannot access {url}: {}", advised(&failure))));
+                bail!(CliError::caused_by(&failure, format!("cannot access {url}: {}", with_hint(&failure))));
             }
             if Instant::now() >= deadline {
                 bail!(CliError::caused_by(&failure, format!("{url} is not {state}: {failure}")));

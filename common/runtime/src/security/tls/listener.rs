@@ -15,7 +15,7 @@ use tokio::{
 use tokio_rustls::TlsStream;
 
 use super::{Identity, Peer};
-use crate::security::other_sites::{AllowedHosts, ClusterNames};
+use crate::security::cross_site::{AllowedHosts, ClusterNames};
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;

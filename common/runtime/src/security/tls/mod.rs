@@ -69,7 +69,7 @@ pub use self::{
 };
 use crate::{
     dns,
-    security::{agreement, other_sites::ClusterNames, reload},
+    security::{agreement, cross_site::ClusterNames, reload},
     telemetry::warnings::{self, Topic},
 };
 

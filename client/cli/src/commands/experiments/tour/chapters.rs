@@ -20,7 +20,7 @@ use crate::{
     },
     load::{Load, Plan, record::RecordFile},
     local_cluster::Verb,
-    output::advice,
+    output::hint,
 };
 
 /// The number of units that the first chapter buys.
@@ -221,7 +221,7 @@ impl Tour<'_> {
         let key = key_after(self.log_end().await?);
         self.successful_bazaar(&buy_arguments(&self.stock, "1", &key)).await?;
         self.acknowledged.push(self.order_of(&key).await?.into());
-        self.console.command(&advice::command("cluster compact").to_string()).await?;
+        self.console.command(&hint::command("cluster compact").to_string()).await?;
         self.console.output(&guard.cluster().connected()?.compact().await?).await?;
         let is_installed = self.restore(follower, Verb::Restart).await?;
         self.promise("a snapshot replaces purged entries", is_installed, format!("restarted replica {follower}"));
@@ -281,7 +281,7 @@ impl Tour<'_> {
         let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
         leaders
             .max_by_key(|health| health.term)
-            .with_context(|| format!("there is no leader; see {}", advice::quoted("status")))
+            .with_context(|| format!("there is no leader; see {}", hint::quoted("status")))
     }
 
     /// The index of the leader's last log entry.

@@ -82,8 +82,9 @@ use crate::{
     local_cluster::{LocalArgs, LocalCluster, Name, Outcome, Verb, command_line, fault_guard::FaultGuard},
     location::CONFIG_DEFAULT,
     output::{
-        Report, advice,
+        Report,
         exit::{CliError, Exit},
+        hint,
         terminal::interruptible,
         verdicts::Row,
     },
@@ -199,13 +200,13 @@ impl Report for TourReport {
 
 /// Suggests what to do after the tour. Only in a local cluster (`is_local`) can a command or a button cause faults.
 fn next_steps(is_local: bool) -> String {
-    let follow = advice::command("log").arguments("--follow");
+    let follow = hint::command("log").arguments("--follow");
     let faults = if is_local {
         format!(
             "Cause faults with the buttons of the dashboard, whose address this prints:\n  {}\n\
              Measure how long trades pause when the leader hangs:\n  {}",
-            advice::command("cluster start"),
-            advice::command("failover").arguments("--how pause"),
+            hint::command("cluster start"),
+            hint::command("failover").arguments("--how pause"),
         )
     } else {
         "Replay the elections of this tour in the dashboard, at /ui of the frontend.".to_owned()
@@ -298,7 +299,7 @@ impl Tour<'_> {
     /// Runs `bazaar log` to show up to `limit` log entries of replica `id`, beginning with the entry at index `first`.
     async fn show_log(&self, id: ReplicaId, first: u64, limit: u64) -> Result<()> {
         let [id, after, limit] = [id, first.saturating_sub(1), limit].map(|number| number.to_string());
-        self.bazaar(&["log", "--node", &id, "--after", &after, "--limit", &limit]).await.map(drop)
+        self.bazaar(&["log", "--replica", &id, "--after", &after, "--limit", &limit]).await.map(drop)
     }
 
     /// Prints the steps of the failover that began `term`, with their times counted from the fault at `since`. Without

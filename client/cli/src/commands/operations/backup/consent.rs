@@ -28,7 +28,7 @@ use crate::{
     location::implied_data,
     output::{
         counted,
-        exit::{CliError, Exit, Failure, advised},
+        exit::{CliError, Exit, Failure, with_hint},
     },
 };
 
@@ -113,7 +113,7 @@ impl NewCluster<'_> {
                     is_any_silent |= !matches!(failure, Failure::Refused(_));
                     // A request without TLS is invalid for a listener with TLS.
                     is_denied |= failure.is_denied() || failure.kind() == Some(ErrorKind::InvalidRequest);
-                    advised(&failure)
+                    with_hint(&failure)
                 }
             };
             obstacles.push(format!("replica {}: {obstacle}", replica.id));

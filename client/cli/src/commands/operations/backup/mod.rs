@@ -47,9 +47,9 @@ use crate::{
     api::admin::Replica,
     context::Context,
     output::{
-        Report, advice, counted,
+        Report, counted,
         exit::{CliError, Exit},
-        table, table_text,
+        hint, table, table_text,
         terminal::{Format, print_note},
     },
 };
@@ -138,11 +138,7 @@ impl Report for BackupReport {
 pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
     let (file, backup) = match (args.command, args.file) {
         (Some(BackupCommand::Inspect { file }), other) => {
-            ensure!(
-                other.is_none(),
-                "unexpected file before 'inspect'; see {}",
-                advice::help("backup inspect").quoted()
-            );
+            ensure!(other.is_none(), "unexpected file before 'inspect'; see {}", hint::help("backup inspect").quoted());
             let read = file.clone();
             let verified = spawn_blocking(move || inspect(&read)).await??;
             (file, verified)
@@ -189,8 +185,8 @@ async fn save(
 
 /// Writes a backup, and nothing else, to standard output.
 async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
-    let advice = "a backup is binary data; redirect standard output to a file or a program";
-    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, advice));
+    let hint = "a backup is binary data; redirect standard output to a file or a program";
+    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, hint));
     let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
     // With JSON output, a program may parse standard error, so it gets no note in plain text.
     if context.printer.format == Format::Table {

@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::consent::{Consent, NewCluster};
 use crate::{
     context::Context,
-    local_cluster::{advise_on_running_cluster, local_credentials, programs::run_job},
-    output::{Report, advice, counted},
+    local_cluster::{hint_at_running_cluster, local_credentials, programs::run_job},
+    output::{Report, counted, hint},
 };
 
 const EXAMPLES: &str = "\
@@ -64,14 +64,14 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
 
 /// Tells the user how to stop the old cluster and start the new one, whose data is in `data`.
 pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
-    advise_on_running_cluster(context);
-    if !advice::is_local() {
+    hint_at_running_cluster(context);
+    if !hint::is_local() {
         return "no replica uses this data until a restore script (docs/guides/backup.md) has put it in place".into();
     }
     // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
     let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
-    let stop = advice::command("cluster stop");
-    let start = advice::command("cluster start").data(data);
+    let stop = hint::command("cluster stop");
+    let start = hint::command("cluster start").data(data);
     format!(
         "stop the old cluster:   {stop}\n\
          start the new cluster:  {start}{secure}"

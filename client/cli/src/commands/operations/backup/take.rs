@@ -35,8 +35,8 @@ use crate::{
     api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     output::{
-        advice,
         exit::{CliError, Exit, Failure},
+        hint,
     },
 };
 
@@ -85,12 +85,12 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
         // Prepare the error for the case that no replica is ready. If a replica refuses, its error replaces this one.
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
-                format!("no replica answers ({failure}); see {}", advice::quoted("status"))
+                format!("no replica answers ({failure}); see {}", hint::quoted("status"))
             }
             _ => format!(
                 "a backup needs a leader with a quorum; see {}, or {} if replicas are lost for good",
-                advice::quoted("status"),
-                advice::quoted("recover")
+                hint::quoted("status"),
+                hint::quoted("recover")
             ),
         };
         let mut error = anyhow::Error::new(CliError::new(Exit::Unavailable, why));

@@ -50,7 +50,7 @@ use serde::Serialize;
 use self::{files::NewFile, issue::Issuer};
 use crate::{
     context::Context,
-    output::{Report, advice},
+    output::{Report, hint},
 };
 
 pub(super) const CA: &str = "ca.pem";
@@ -175,7 +175,7 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
                 _ => show::run(context, &args.directory.dir)?,
             }
             step.finish(&args.directory.dir.join(CA_KEY))?;
-            crate::output::terminal::print_note(step.advice());
+            crate::output::terminal::print_note(step.hint());
         }
         CertsAction::Show(args) => show::run(context, &args.dir)?,
     }
@@ -213,7 +213,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let subjects = subjects(config, &args.hosts);
     if dir.join(CA_KEY).exists() {
-        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), advice::command("certs renew"));
+        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), hint::command("certs renew"));
     }
     let issuer = Issuer::new()?;
     let ca =
@@ -232,8 +232,8 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
             "cannot read the CA's key {}: {error}; put it back for this command, renew bundles with {}, or \
              create a CA with: {}",
             key.display(),
-            advice::quoted("setup"),
-            advice::command("certs init")
+            hint::quoted("setup"),
+            hint::command("certs init")
         )
     })?;
     let mut subjects = subjects(config, &args.hosts);

@@ -76,7 +76,7 @@ impl Step {
     }
 
     /// Returns the sentence that tells the operator what to do after this step.
-    pub(crate) fn advice(self) -> &'static str {
+    pub(crate) fn hint(self) -> &'static str {
         match self {
             Self::Trust => "When every process and every client has the new ca.pem, continue with the step 'sign'.",
             Self::Sign => {

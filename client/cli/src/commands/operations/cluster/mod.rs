@@ -33,8 +33,9 @@ use crate::{
         processes, running_data,
     },
     output::{
-        Report, advice,
+        Report,
         exit::{CliError, Exit},
+        hint,
         terminal::{Format, confirm, is_interactive, print_hint, print_note},
     },
 };
@@ -229,7 +230,7 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
                 ));
             }
             Ok(Aftermath::NoLeader) => {
-                report.problem = Some(format!("no leader was elected; see: {}", advice::command("cluster status")));
+                report.problem = Some(format!("no leader was elected; see: {}", hint::command("cluster status")));
             }
         }
     }
@@ -313,7 +314,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     if was_secure {
         print_note(&format!("in shells that have loaded its certificates and its token, run: {}", secure::UNSET));
     }
-    let start = advice::command("cluster start").arguments(if was_secure { "--secure" } else { "" });
+    let start = hint::command("cluster start").arguments(if was_secure { "--secure" } else { "" });
     Ok(format!("deleted the cluster in {data}; start a new one with: {start}"))
 }
 
@@ -322,10 +323,9 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
 fn not_running(cluster: &LocalCluster) -> String {
     let message = format!("no cluster is running in {}", cluster.data().display());
     match running_data(&cluster.context) {
-        Some(other) => format!(
-            "{message}; for the one that runs with this configuration, add --data {}",
-            advice::path_word(&other)
-        ),
+        Some(other) => {
+            format!("{message}; for the one that runs with this configuration, add --data {}", hint::path_word(&other))
+        }
         None => message,
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     api::admin::configured,
     commands::operations::members,
     local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, is_joining},
-    output::{advice, terminal::print_note},
+    output::{hint, terminal::print_note},
     system::is_mount_point,
 };
 
@@ -93,7 +93,7 @@ impl DirectoryMove {
             bail!(
                 "cannot rename {shown} because it is a mount point; stop the replica, empty the directory, start the replica \
                  and run {}",
-                advice::quoted("members replace")
+                hint::quoted("members replace")
             );
         }
         let mut names = (1..u32::MAX).map(|number| PathBuf::from(format!("{}.replaced-{number}", from.display())));

@@ -16,7 +16,7 @@ use crate::{
         tokens,
     },
     local_cluster::credentials::{TOKEN_FILE, TOKENS_FILE, VARIABLES_FILE},
-    output::advice::{self, path_word},
+    output::hint::{self, path_word},
 };
 
 /// The shell command that removes the environment variables which the script [`VARIABLES_FILE`] sets.
@@ -60,7 +60,7 @@ pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
 /// this output often ends up in logs.
 pub(super) fn instructions(directory: &Path, frontend: &str, raft_state: &str) -> String {
     let path = path_word(directory);
-    let stocks = advice::command("stocks");
+    let stocks = hint::command("stocks");
     format!(
         r#"the cluster needs TLS and a token; load them into each shell with the first line, then try the others:
   . {path}/{VARIABLES_FILE}

@@ -20,7 +20,7 @@ use crate::{
     api::admin::Replica,
     context::Context,
     local_cluster::{FRONTENDS_MAX, LocalCluster, Name, Running, Server, credentials::Credentials, processes},
-    output::{Report, advice, terminal},
+    output::{Report, hint, terminal},
 };
 
 const DASHBOARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,7 +105,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         ensure!(
             !args.secure || running.is_empty() || Credentials::of(directory).is_some(),
             "the cluster already runs without --secure; stop it first with: {}",
-            advice::command("cluster stop")
+            hint::command("cluster stop")
         );
         prepare_credentials(cluster, &config, args)?;
     }
@@ -120,7 +120,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         ensure!(
             had_tls == config.tls.is_some(),
             "[tls] was added or removed; restart all processes with: {}",
-            advice::command("cluster restart")
+            hint::command("cluster restart")
         );
     }
     servers.retain(|server| !running.contains_key(&server.name));
@@ -206,7 +206,7 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
         terminal::print_note(&format!(
             "the configuration or the program has changed since the start of {}; apply the change with: {}",
             outdated.join(", "),
-            advice::command("cluster restart")
+            hint::command("cluster restart")
         ));
     }
     Ok(())
@@ -254,5 +254,5 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     // The inventory includes removed stocks. They count as known, because somebody has removed them on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
-    unlisted.take(UNLISTED_SHOWN_MAX).map(|listing| advice::change_stock(listing).to_string()).collect()
+    unlisted.take(UNLISTED_SHOWN_MAX).map(|listing| hint::change_stock(listing).to_string()).collect()
 }

@@ -2,11 +2,11 @@
 
 use bazaar_protocol::{
     ReplicaId,
-    api::{BootstrapPlan, BootstrapView, InitialMember, LOST_CLUSTER_ADVICE},
+    api::{BootstrapPlan, BootstrapView, InitialMember, LOST_CLUSTER_HINT},
     config::ReplicaConfig,
 };
 
-use crate::output::{advice, exit::Failure};
+use crate::output::{exit::Failure, hint};
 
 /// What `bazaar init` should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
     if let Some(expected) = answered.iter().find_map(|view| view.expected_cluster_id.as_ref()) {
         return InitAction::Refuse(format!(
             "the replicas are empty, but cluster {expected} has run here, and a new one would sell its stocks again; \
-             {LOST_CLUSTER_ADVICE}"
+             {LOST_CLUSTER_HINT}"
         ));
     }
     match answered.iter().find_map(|view| view.prepared.as_ref()) {
@@ -107,7 +107,7 @@ fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
             "replica {} got another data directory after {init} was interrupted; empty the data directories of all \
              replicas, which have no data yet, and run {init} again",
             view.id,
-            init = advice::quoted("init")
+            init = hint::quoted("init")
         )),
     }
 }

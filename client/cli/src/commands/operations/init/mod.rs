@@ -34,9 +34,9 @@ use crate::{
     },
     context::Context,
     output::{
-        Report, advice,
+        Report,
         exit::{CliError, Exit, Failure},
-        terminal,
+        hint, terminal,
     },
 };
 
@@ -75,8 +75,8 @@ impl Report for InitReport {
         for id in &self.outsiders {
             text += &format!(
                 "\nreplica {id} has a new data directory and does not vote; run {}, or {} if it was never a member",
-                advice::quoted(format!("members replace {id}")),
-                advice::quoted(format!("members add {id}"))
+                hint::quoted(format!("members replace {id}")),
+                hint::quoted(format!("members add {id}"))
             );
         }
         text
@@ -135,7 +135,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
                         )
                         .await;
                         ready.with_context(|| {
-                            format!("the cluster exists, but takes no trades yet (see {})", advice::quoted("status"))
+                            format!("the cluster exists, but takes no trades yet (see {})", hint::quoted("status"))
                         })?;
                     }
                     return Ok(());

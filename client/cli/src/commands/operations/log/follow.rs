@@ -33,7 +33,7 @@ struct FollowedEntry<'a> {
 /// Prints committed log entries as they appear, until standard output is closed. Fails only if no replica responds at
 /// the start, or if access is denied.
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
-    let candidates = candidates(context, args.node)?;
+    let candidates = candidates(context, args.replica)?;
     let (mut replica, mut health) = choose(&candidates).await?;
     // `newest` gives the index after which the last `--limit` committed entries begin.
     let newest = |health: &Health| health.committed.unwrap_or(0).saturating_sub(args.limit);

@@ -34,9 +34,9 @@ use crate::{
     context::Context,
     local_cluster::programs::run_job,
     output::{
-        Report, advice,
+        Report,
         exit::{CliError, Exit},
-        or_dash, table, table_text,
+        hint, or_dash, table, table_text,
         terminal::until_interrupted,
     },
 };
@@ -49,7 +49,7 @@ const OPINION_TIMEOUT: Duration = Duration::from_secs(1);
 const EXAMPLES: &str = "\
 Examples:
   bazaar log --limit 5
-  bazaar log --node 2 --after 100
+  bazaar log --replica 2 --after 100
   bazaar log --follow                        keep showing new entries
   bazaar log --follow --output json          one JSON object per line
   bazaar log --data data/replica-1           read the log of a stopped replica
@@ -62,7 +62,7 @@ STATE says what has become of an entry, according to all replicas that answer:
   conflicting  it contradicts the committed log, and will be overwritten
   unknown      the other replicas have purged this part of their logs
 
---follow shows only committed entries. If a replica stops answering, it continues with another, unless --node is given.
+--follow shows only committed entries. If a replica stops answering, it continues with another, unless --replica is given.
 --data asks no other replica, and also shows the vote. If entries are unreadable, it lists them and exits with code 1.";
 
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ STATE says what has become of an entry, according to all replicas that answer:
 pub struct LogArgs {
     /// Number of the replica [default: the leader, or another replica that answers].
     #[arg(long, value_name = "ID")]
-    pub node: Option<ReplicaId>,
+    pub replica: Option<ReplicaId>,
     /// Show entries after this log index [default: the newest entries].
     #[arg(long, value_name = "INDEX")]
     pub after: Option<u64>,
@@ -81,7 +81,7 @@ pub struct LogArgs {
     #[arg(long, short)]
     pub follow: bool,
     /// Read the data directory of a stopped replica.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["node", "follow"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["replica", "follow"])]
     pub data: Option<PathBuf>,
 }
 
@@ -175,16 +175,16 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
         unreadable == 0,
         "cannot read {unreadable} of the entries; if a newer program wrote them, use that; otherwise replace this \
          replica, see {}",
-        advice::help("members replace").quoted()
+        hint::help("members replace").quoted()
     );
     log.corruption.map_or(Ok(()), |corruption| Err(anyhow!(corruption)))
 }
 
-/// The replicas whose log may be shown: the one that `--node` names, or else all in the configuration.
-fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>> {
+/// The replicas whose log may be shown: the one that `--replica` names, or else all in the configuration.
+fn candidates(context: &Context, replica: Option<ReplicaId>) -> Result<Vec<Replica>> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
-    Ok(match node {
+    Ok(match replica {
         Some(id) => vec![Replica::new(configured(&config, id)?, caller)],
         None => Replica::all(&config, caller),
     })
@@ -192,7 +192,7 @@ fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>
 
 /// Prints a part of the log of a running replica.
 async fn show(context: &Context, args: &LogArgs) -> Result<()> {
-    let candidates = candidates(context, args.node)?;
+    let candidates = candidates(context, args.replica)?;
     let (replica, health) = choose(&candidates).await?;
     let last = health.last_log_index.unwrap_or(0);
     let start = args.after.unwrap_or(last.saturating_sub(args.limit));

@@ -51,8 +51,9 @@ use crate::{
     api::operator::{OPERATOR_FILE, OperatorConfig},
     context::Context,
     output::{
-        Report, advice,
+        Report,
         exit::{CliError, Exit},
+        hint,
     },
 };
 
@@ -98,7 +99,7 @@ pub struct SetupArgs {
 /// Runs `bazaar setup`, and prints how to install the bundles.
 pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
     context.printer.print(&setup(args)?);
-    args.rotate.map(Step::advice).into_iter().for_each(crate::output::terminal::print_note);
+    args.rotate.map(Step::hint).into_iter().for_each(crate::output::terminal::print_note);
     Ok(())
 }
 
@@ -115,7 +116,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
         (true, true) => {
             let next = format!(
                 "edit it and run {} without hosts, or choose another --dir for a new cluster",
-                advice::quoted("setup")
+                hint::quoted("setup")
             );
             bail!(CliError::new(Exit::Usage, format!("{shown} already exists; {next}")))
         }

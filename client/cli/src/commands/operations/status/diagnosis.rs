@@ -177,7 +177,7 @@ mod tests {
         Outage::*,
         *,
     };
-    use crate::output::advice::command;
+    use crate::output::hint::command;
 
     #[test]
     fn every_problem_has_a_next_step() {

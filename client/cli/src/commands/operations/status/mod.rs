@@ -59,7 +59,7 @@ use self::{
 };
 use crate::{
     context::Context,
-    local_cluster::{Name, advise_on_running_cluster},
+    local_cluster::{Name, hint_at_running_cluster},
     output::{
         Report,
         exit::{CliError, Exit},
@@ -295,7 +295,7 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
         report.next_steps.push(Step::NameAnotherFrontend);
     }
     if !report.next_steps.is_empty() {
-        advise_on_running_cluster(context);
+        hint_at_running_cluster(context);
     }
     context.printer.print(&report);
     report.verdict()

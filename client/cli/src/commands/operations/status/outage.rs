@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bazaar_protocol::{ErrorKind, api::Health};
 
-use crate::output::exit::{Failure, advised};
+use crate::output::exit::{Failure, with_hint};
 
 /// How long a killed process may take to exit.
 const EXIT_TIME: Duration = Duration::from_millis(100);
@@ -80,9 +80,9 @@ pub(super) fn reason(failure: &Failure) -> String {
     let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
         || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
     if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
-        format!("{NOT_PERMITTED} ({})", advised(failure))
+        format!("{NOT_PERMITTED} ({})", with_hint(failure))
     } else {
-        advised(failure)
+        with_hint(failure)
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    api::LOST_CLUSTER_ADVICE,
+    api::LOST_CLUSTER_HINT,
     status::health::{ReplicaReport, healths},
 };
 use serde::{Serialize, Serializer};
@@ -14,7 +14,7 @@ use serde::{Serialize, Serializer};
 use super::diagnosis::{Fault, Step};
 use crate::{
     local_cluster::{Verb, command_line},
-    output::advice,
+    output::hint,
 };
 
 impl fmt::Display for Fault {
@@ -37,10 +37,10 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Init => {
-                let init = advice::command("init");
+                let init = hint::command("init");
                 write!(f, "check that their disks are mounted; if the cluster is new, create it with: {init}")
             }
-            Self::FindLostCluster => f.write_str(LOST_CLUSTER_ADVICE),
+            Self::FindLostCluster => f.write_str(LOST_CLUSTER_HINT),
             Self::FixCredentials => f.write_str(
                 "use the operator's configuration (--config) as a user who can read its key, or set --ca, \
                  --certificate and --certificate-key; if only some processes refuse, check their clocks and \
@@ -48,24 +48,19 @@ impl fmt::Display for Step {
             ),
             Self::Start(names) => {
                 let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-                write!(
-                    f,
-                    "start {}, for example {}",
-                    names.join(", "),
-                    advice::control(advice::command("cluster start"))
-                )
+                write!(f, "start {}, for example {}", names.join(", "), hint::control(hint::command("cluster start")))
             }
             Self::Restart(name) => {
-                let restart = advice::control(command_line(Verb::Restart, *name));
+                let restart = hint::control(command_line(Verb::Restart, *name));
                 write!(f, "check the network to {name}, or restart it {restart}")
             }
             Self::Heal(name) => write!(f, "reconnect {name} with: {}", command_line(Verb::Heal, *name)),
             Self::Replace(id) => {
-                let replace = advice::command(format!("members replace {id}"));
+                let replace = hint::command(format!("members replace {id}"));
                 write!(f, "if replica-{id} has lost its data, run: {replace}")
             }
             Self::Add(id) => {
-                write!(f, "to give replica-{id} a vote, run: {}", advice::command(format!("members add {id}")))
+                write!(f, "to give replica-{id} a vote, run: {}", hint::command(format!("members add {id}")))
             }
             Self::ChooseCluster(name) => write!(
                 f,
@@ -73,7 +68,7 @@ impl fmt::Display for Step {
                  and start all with its directories"
             ),
             Self::Recover => {
-                let help = advice::help("recover");
+                let help = hint::help("recover");
                 write!(f, "too many replicas have no usable data; check that their disks are mounted, or see: {help}")
             }
             Self::MakeSpace => f.write_str("make space on the disks; trades then resume by themselves"),

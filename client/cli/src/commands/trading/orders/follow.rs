@@ -10,8 +10,8 @@ use crate::{
     api::frontend::explained,
     context::Context,
     output::{
-        advice,
         exit::Failure,
+        hint,
         terminal::{Format, print_hint, print_line, print_note, until_interrupted},
     },
 };
@@ -73,7 +73,7 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
             };
             let number = feed.cursor().number;
             if number <= last || (!has_gaps && number != last + 1) {
-                let next = advice::command("check");
+                let next = hint::command("check");
                 bail!("the stream skipped from {noun} {last} to {noun} {number}; verify the data with: {next}");
             }
             if is_wanted(&item) {

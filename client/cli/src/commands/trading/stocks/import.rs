@@ -36,8 +36,9 @@ use crate::{
     api::admin::{change_stock, stocks_at},
     context::Context,
     output::{
-        Report, advice, counted,
+        Report, counted,
         exit::{CliError, Exit},
+        hint,
         terminal::print_note,
     },
 };
@@ -138,7 +139,7 @@ impl Report for ImportReport {
         }
         for &OtherPrice { name, price, price_in_file } in &self.other_prices {
             let reprice = Listing::new(new_key(), name, ListingChange::Reprice { price: price_in_file });
-            let command = advice::change_stock(&reprice);
+            let command = hint::change_stock(&reprice);
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
         lines.extend(self.shortfalls.iter().map(|(name, units)| shortfall_text(*name, *units)));
@@ -209,7 +210,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         (true, _) => Ok(()),
         (false, true) => bail!(invalid(format!("correct {rejected} first"))),
         (false, false) => {
-            let next = format!("compare with {}, then use {}", advice::quoted("stocks"), advice::quoted("stocks set"));
+            let next = format!("compare with {}, then use {}", hint::quoted("stocks"), hint::quoted("stocks set"));
             bail!(CliError::new(Exit::Refused, format!("{rejected} changed meanwhile and kept all values; {next}")))
         }
     }

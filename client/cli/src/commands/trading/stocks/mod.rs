@@ -30,9 +30,9 @@ use crate::{
     commands::trading::change::Change,
     context::Context,
     output::{
-        Report, advice,
-        exit::{Failure, advised},
-        table, table_text,
+        Report,
+        exit::{Failure, with_hint},
+        hint, table, table_text,
         terminal::Signals,
     },
 };
@@ -391,10 +391,10 @@ impl ChangeTarget {
 fn catalog_sentence(url: &str, failure: &Failure) -> String {
     match failure {
         Failure::Refused(_) => {
-            format!("cannot connect to the catalog at {url}; see {}, or check --config", advice::quoted("status"))
+            format!("cannot connect to the catalog at {url}; see {}, or check --config", hint::quoted("status"))
         }
         _ if failure.is_denied() => {
-            format!("{}; without the operator's rights, use a token with the scope 'manage'", advised(failure))
+            format!("{}; without the operator's rights, use a token with the scope 'manage'", with_hint(failure))
         }
         _ => sentence(url, failure),
     }

@@ -32,9 +32,9 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The leadership transfer in progress: its successor, and the term that it ends. The leader accepts no trades or reads
 /// for the rest of that term.
 #[derive(Debug, Default)]
-pub(super) struct Handover(Mutex<Option<(ReplicaId, u64)>>);
+pub(super) struct TransferState(Mutex<Option<(ReplicaId, u64)>>);
 
-impl Handover {
+impl TransferState {
     /// The replica to which the leadership of `term` is being transferred, if any. Any election ends a transfer, also one
     /// that this replica wins.
     pub(super) fn successor(&self, term: u64) -> Option<ReplicaId> {
@@ -42,22 +42,22 @@ impl Handover {
     }
 
     /// Marks a transfer to the replica `to` as in progress. Returns `None` if another transfer is in progress.
-    fn begin(&self, to: ReplicaId, term: u64) -> Option<HandoverGuard<'_>> {
+    fn begin(&self, to: ReplicaId, term: u64) -> Option<TransferGuard<'_>> {
         let mut transfer = self.0.lock();
         if transfer.is_some() {
             return None;
         }
         *transfer = Some((to, term));
-        Some(HandoverGuard(self))
+        Some(TransferGuard(self))
     }
 }
 
 /// Ends the transfer when dropped.
-struct HandoverGuard<'a>(&'a Handover);
+struct TransferGuard<'a>(&'a TransferState);
 
-impl Drop for HandoverGuard<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        // Clear the successor in the `Handover` that this guard refers to, so that the leader accepts requests again.
+        // Clear the successor in the `TransferState` that this guard refers to, so that the leader accepts requests again.
         *self.0.0.lock() = None;
     }
 }
@@ -67,8 +67,8 @@ impl Node {
     /// before it stops, so that clients need not wait for failure detection and an election.
     ///
     /// # Errors
-    /// `transfer_failed`: no follower answers, or as [`Self::hand_over_to`].
-    pub async fn hand_over(&self, why: &str) -> Result<(), ApiError> {
+    /// `transfer_failed`: no follower answers, or as [`Self::transfer_to`].
+    pub async fn transfer_leadership(&self, why: &str) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         if !report.state.is_leader() {
             return Ok(());
@@ -85,7 +85,7 @@ impl Node {
         // try, it could win the election after this replica has gone.
         let mut first_error = None;
         for (_, _, to) in ranked.into_iter().rev().take(2) {
-            let Err(error) = self.hand_over_to(to, why).await else { return Ok(()) };
+            let Err(error) = self.transfer_to(to, why).await else { return Ok(()) };
             // Here any successor will do.
             if self.leader_after(report.current_term, &self.raft_metrics()).is_some_and(|id| id != self.raft_id) {
                 return Ok(());
@@ -144,7 +144,7 @@ impl Node {
     /// # Errors
     /// `transfer_failed`: the voter is slow, does not answer or lags, and nothing happened; or it did not take over. Only
     /// an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
-    pub async fn hand_over_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
+    pub async fn transfer_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let result = self.transfer(to, why).await;
         if let Err(error) = &result {
             self.events.note(self.status().term, EventDetails::TransferFailed { reason: error.message.clone() });
@@ -152,7 +152,7 @@ impl Node {
         result
     }
 
-    /// Asks the voter `to` to take over at once, without the checks of [`Self::hand_over_to`]. If that voter lacks
+    /// Asks the voter `to` to take over at once, without the checks of [`Self::transfer_to`]. If that voter lacks
     /// entries or misses the message, the replicas hold an ordinary election.
     pub(super) async fn resign_for(&self, to: RaftId, why: &str) {
         self.events.note(self.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
@@ -187,7 +187,7 @@ impl Node {
         }
         // While the guard exists, `admit` rejects new requests. The log stops growing, so the successor can reach its
         // end.
-        let Some(_guard) = self.handover.begin(to.replica, term) else {
+        let Some(_guard) = self.transfer.begin(to.replica, term) else {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
         self.events.note(term, EventDetails::Transferring { to: to.replica, reason: why.into() });
@@ -285,17 +285,17 @@ pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::Handover;
+    use super::TransferState;
 
     #[test]
-    fn one_handover_runs_at_a_time_and_ends_with_its_term_or_its_guard() {
-        let handover = Handover::default();
-        let guard = handover.begin(2, 7);
+    fn one_transfer_runs_at_a_time_and_ends_with_its_term_or_its_guard() {
+        let transfer = TransferState::default();
+        let guard = transfer.begin(2, 7);
         assert!(guard.is_some());
-        assert_eq!([7, 8].map(|term| handover.successor(term)), [Some(2), None]);
-        assert!(handover.begin(3, 7).is_none());
+        assert_eq!([7, 8].map(|term| transfer.successor(term)), [Some(2), None]);
+        assert!(transfer.begin(3, 7).is_none());
         drop(guard);
-        assert_eq!(handover.successor(7), None);
-        assert!(handover.begin(3, 7).is_some());
+        assert_eq!(transfer.successor(7), None);
+        assert!(transfer.begin(3, 7).is_some());
     }
 }
