@@ -1,5 +1,5 @@
-# One image with all programs; the container's command selects one. They need no init program: they handle SIGTERM as
-# process 1 and start no children.
+# One image with all binaries; the container's command selects one. They need no init process: they handle SIGTERM as
+# PID 1 and start no children.
 
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update \
@@ -24,7 +24,7 @@ FROM debian:bookworm-slim
 # Volumes belong to this user id. Without these lines the package would choose any free one.
 RUN groupadd --gid 10001 bazaar \
     && useradd --uid 10001 --gid bazaar --no-create-home --home-dir /var/lib/bazaar --shell /usr/sbin/nologin bazaar
-# The base image would leave out the licences of the libraries. curl is for the admin ports, which are not published.
+# The base image would exclude the docs and third-party licences. curl is for the unpublished admin ports.
 RUN --mount=from=packages,target=/packages \
     apt-get update \
     && apt-get install --yes --no-install-recommends \

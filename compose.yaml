@@ -1,7 +1,7 @@
 # The whole cluster on your own machine, without TLS and tokens: docker compose up --detach
 # Settings are in deploy/compose/cluster.toml; see docs/guides/deploy.md.
 #
-# No container mounts a file of the checkout. The containers have another user than you, so they might not be able to read
+# No container mounts a file of the checkout. The containers run as a different user, so they might not be able to read
 # it, and you could not delete what they write.
 name: stock-bazaar
 
@@ -11,7 +11,7 @@ x-process: &process
   image: stock-bazaar:0.1.0
   pull_policy: never # until a registry has the image
   restart: unless-stopped
-  # Enough to finish open requests and hand over the leadership.
+  # Enough to finish in-flight requests and transfer leadership.
   stop_grace_period: 20s
   read_only: true
   tmpfs: [/tmp]

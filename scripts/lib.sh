@@ -35,7 +35,7 @@ profile=(--release)
 # The whole workspace, so that all builds have the same features and share compiled dependencies.
 selection=(--workspace)
 
-# From now on, builds the programs as for the packages: they are faster, but the build takes longer.
+# From now on, builds with the package profile: faster binaries, slower build.
 use_package_profile() {
   bin=${bin%/release}/dist
   profile=(--profile dist)
@@ -87,10 +87,10 @@ cgroup_directories() {
   done <"$proc/self/cgroup"
 }
 
-# Prints the smallest of the numbers on standard input, but at least 1.
+# Prints the smallest of the numbers on stdin, but at least 1.
 tightest_limit() { sort -n | awk 'NR == 1 { print ($1 < 1 ? 1 : $1) }'; }
 
-# Prints how many processors this process may keep busy.
+# Prints how many CPUs this process may keep busy.
 processors() {
   local directory
   {
@@ -147,7 +147,7 @@ use_executable_tmpdir() {
   fail "found no temporary directory that allows execution; set TMPDIR to one"
 }
 
-# On macOS, these programs exist even without the command line tools, and then fail.
+# On macOS, these commands exist even without the command line tools, and then fail.
 have_compilers() { ${CC:-cc} --version >/dev/null 2>&1 && ${CXX:-c++} --version >/dev/null 2>&1; }
 
 # Whether a pattern has matched a file.
@@ -190,7 +190,7 @@ install_packages() {
 }
 
 # Says how to install all that a build needs, on a system without apt-get.
-install_advice() {
+install_hint() {
   if command -v xcode-select >/dev/null; then
     echo "install it with: xcode-select --install"
   elif command -v dnf >/dev/null; then
@@ -209,7 +209,7 @@ install_missing() {
   have_libclang || { absent+=(libclang-dev); missing+=", libclang (or its directory in LIBCLANG_PATH)"; }
   type -P curl >/dev/null || { absent+=(curl); missing+=", curl"; }
   if [ -n "$missing" ]; then
-    command -v apt-get >/dev/null || fail "missing software: ${missing#, }; $(install_advice)"
+    command -v apt-get >/dev/null || fail "missing software: ${missing#, }; $(install_hint)"
     install_packages "${absent[@]}"
   fi
   if ! command -v cargo >/dev/null && [ -x "$HOME/.cargo/bin/cargo" ]; then
@@ -254,7 +254,7 @@ cargo_release() {
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
-    # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
+    # Many tests spend their time waiting for processes, so run more than there are CPUs. With many more, the
     # idle clusters take the time that the busy ones need.
     NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(test_threads 2)} cargo_release 'nextest run' --no-fail-fast "$@"
   else
@@ -265,7 +265,7 @@ run_tests() {
 # Usage: test_threads PER_PROCESSOR. Prints how many tests to run at once.
 test_threads() { echo "${RUST_TEST_THREADS:-$(fit_in_memory $(($(processors) * $1)) $test_mib)}"; }
 
-# Builds the four programs, and the given binaries. Waits for another build to finish.
+# Builds the four product binaries and the given ones. Waits for another build to finish.
 build() {
   local quiet=(--quiet)
   if [ ! -x "$bin/bazaar" ]; then
@@ -283,7 +283,7 @@ build() {
   for program in "${programs[@]}" "$@"; do binaries+=(--bin "$program"); done
   built=$(cargo_release build ${quiet[@]+"${quiet[@]}"} --message-format json-render-diagnostics "${binaries[@]}") ||
     fail "the build failed; see the messages above"
-  # If Cargo's configuration names a target, the programs are in a directory of that target.
+  # If Cargo's configuration names a target, the binaries are in a directory of that target.
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' <<<"$built" | while read -r program; do link_into "$bin" "$program"; done
 }
 
@@ -311,7 +311,7 @@ can_inject_faults() {
   [ "$(id -u)" = 0 ] && type -P ip nft && : </dev/net/tun && unshare --net --mount nft add table inet probe
 }
 
-# Builds the programs that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
+# Builds the binaries that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
 build_for_tests() {
   build bazaar-sim
   export BAZAAR_TEST_PROGRAMS=$bin

@@ -39,7 +39,7 @@ jobs:
       - run: scripts/cluster start
       - run: scripts/cluster stop
       - run: scripts/test
-  # Every change builds and tries all that a release would publish.
+  # Every change builds and tests everything that a release would publish.
   clients:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

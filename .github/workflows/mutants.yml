@@ -1,4 +1,4 @@
-# Checks once a week that the tests notice the deliberate bugs of tests/mutants.patch. An ordinary change need not.
+# Checks once a week that the tests catch the deliberate bugs in tests/mutants.patch. An ordinary change need not.
 name: mutants
 on:
   schedule:

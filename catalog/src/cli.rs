@@ -1,4 +1,4 @@
-//! The command line of the catalog.
+//! Command line of `bazaar-catalog`.
 
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 
 /// The catalog: price, quantity and trading volume of every stock.
 #[derive(Debug, Parser)]
-#[command(name = "bazaar-catalog", version)]
+#[command(name = "bazaar-catalog", version, max_term_width = 80)]
 struct Args {
     #[command(flatten)]
     common: CommonArgs,
@@ -35,7 +35,7 @@ struct Args {
     stocks: Option<PathBuf>,
 }
 
-/// Runs the program `bazaar-catalog` with the arguments of this process.
+/// Runs `bazaar-catalog` with the process's arguments.
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     let common = args.common.clone();

@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{catalog::Catalog, leader, mirror::Serving};
 
-/// The largest number of stocks that one request lists.
+/// The maximum number of stocks that one request lists.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The largest number of warnings about stocks that were added to the file after the first start.
+/// The maximum number of warnings about stocks that were added to the file after the first start.
 const ADDED_LATER_MAX: usize = 20;
 /// Interval between two checks whether the copy is current.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -88,8 +88,8 @@ async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationT
 }
 
 /// Decides whether a listing from the stocks file must be submitted again. That is so only if another request has used
-/// its idempotency key; the listing is then returned with a new key. A rejected listing is not repeated, and is logged
-/// unless the reason is that the stock exists already.
+/// its idempotency key; the listing is then returned with a new key. A rejected listing is not retried, and is logged
+/// unless the reason is that the stock already exists.
 fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
     match decision {
         // The keys of the file are predictable, so a client can have used one for a trade before the catalog started.

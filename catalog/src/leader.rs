@@ -34,7 +34,7 @@ pub(crate) async fn submit(
             let leader = replicas.directory().leader().map(|(id, _)| id);
             let mut directory = replicas.watch();
             // A leader that is cut off from its followers keeps its link open, and never replies. So the call below is
-            // abandoned and repeated as soon as another replica leads.
+            // abandoned and retried as soon as another replica leads.
             let replaced = directory.wait_for(|now| now.leader().is_some_and(|(id, _)| Some(id) != leader));
             if let Some(link) = leader.and_then(|id| replicas.link(id)) {
                 // This attempt may be applied from now on. `before` says whether an earlier attempt may have been.
@@ -45,7 +45,7 @@ pub(crate) async fn submit(
                     reply = call => reply,
                     true = async { replaced.await.is_ok() } => continue,
                 };
-                // The outer result says whether a response has arrived, and the inner one is the leader's answer.
+                // The outer result says whether a response has arrived, and the inner one is the leader's result.
                 match reply.map(|reply| reply.map_err(ApiError::from)) {
                     Ok(Ok(submitted)) if submitted.decisions.contains(&Decision::NoSpace) => {
                         return Err(ApiError::no_space().undecided(Attempt::retry_if(before)));
@@ -57,7 +57,7 @@ pub(crate) async fn submit(
                         let is_unknown = before || error.kind == ErrorKind::Internal;
                         return Err(error.undecided(Attempt::retry_if(is_unknown)));
                     }
-                    // A temporary error: try again.
+                    // A transient error: retry.
                     Ok(Err(error)) => maybe_applied = before || error.outcome == Some(CommitStatus::Unknown),
                     // No response has arrived, so `maybe_applied` stays true. Try again.
                     Err(_) => {}
@@ -74,7 +74,7 @@ pub(crate) async fn submit(
     }
 }
 
-/// Whether a later attempt may succeed after this error, so that the request should be sent again.
+/// Whether this error is retryable.
 fn is_temporary(error: &ApiError) -> bool {
     error.outcome == Some(CommitStatus::Unknown)
         || matches!(

@@ -1,6 +1,6 @@
 //! Keeps a link to every replica, over which the leader pushes changes and renews the catalog's lease.
 //!
-//! The links to followers are idle. They save a new leader the handshakes, for which its first trades would wait.
+//! The links to followers are idle. They stay open so that a new leader's first trades do not wait for handshakes.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -81,8 +81,8 @@ async fn serve_replica(
     mut link: Link<CatalogToReplica, ReplicaToCatalog>,
 ) -> Result<(), ApiError> {
     let mut renewals = ticks(catalog.leases.renew_every());
-    // The changes that are in progress. They run beside this loop, because a change can wait for frontends for a whole
-    // lease, and renewals must go on meanwhile.
+    // The changes that are in progress. They run concurrently with this loop, because a change can wait for frontends
+    // for a whole lease, and renewals must go on meanwhile.
     let mut changes: FuturesUnordered<BoxFuture<'_, Result<Published, ApiError>>> = FuturesUnordered::new();
     loop {
         tokio::select! {

@@ -1,23 +1,23 @@
-//! The catalog: the server that keeps a copy of every stock, answers lookups, and keeps the frontends' caches correct.
+//! The catalog: the server that keeps a copy of every stock, serves lookups, and keeps the frontend caches coherent.
 //!
-//! Frontends answer most lookups from their caches. Yet once a trade has been acknowledged, no lookup may return the
-//! quantity from before it, even if a process has crashed or a message was lost. The catalog ensures this with
-//! *leases*: permissions to answer lookups for a limited time. It gets its own lease from the order leader, and grants
-//! leases to the frontends. `docs/internals/leases.md` has the whole design.
+//! Frontends serve most lookups from their caches. Yet lookups must be linearizable: once a trade is acknowledged, no
+//! lookup may return the quantity from before it, even if a process has crashed or a message was lost. The catalog
+//! ensures this with *leases*: permissions to serve lookups for a limited time. It gets its own lease from the order
+//! leader, and grants leases to the frontends. `docs/internals/leases.md` has the whole design.
 //!
 //! # How the parts work together
 //!
 //! - [`mirror`] has the copy of the stocks and all lease rules, without I/O.
-//! - `catalog` puts locks, tasks and timers around the mirror, and serves the links of the frontends.
+//! - `catalog` wraps the mirror in locks, tasks and timers, and serves the frontend links.
 //! - `lease` keeps a link to every replica. The leader's changes and grants arrive there.
 //! - [`store`] keeps the copy on disk, so that a restart seldom needs the whole inventory from the leader.
-//! - `http` is the listener. `leader` sends changes of stocks to the order leader, both those of operators and those
-//!   with which `initial` lists the first stocks.
+//! - `http` is the listener. `leader` sends stock changes to the order leader, both from operators and from `initial`,
+//!   which lists the first stocks.
 //!
 //! # Invariants
 //!
 //! - The order log is the source of truth. The catalog never changes a stock by itself, and its copy can be deleted.
-//! - Without a lease, the catalog answers only lookups that accept a stale value.
+//! - Without a lease, the catalog serves only lookups that accept a stale value.
 //! - Lookups see a change only when no cache can return the old value any more.
 //!
 //! # An example
@@ -28,7 +28,7 @@
 //! leader   -> catalog    log entry 42 has left 97 units      lookups still return 100
 //! catalog  -> frontend   drop this stock
 //! frontend -> catalog    dropped                             lookups now return 97
-//! catalog  -> leader     entry 42 is exposed                 the leader answers the client
+//! catalog  -> leader     entry 42 is exposed                 the leader responds to the client
 //! ```
 //!
 //! If the frontend does not respond, the catalog waits until the frontend's lease has ended. Between machines, the

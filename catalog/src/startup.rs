@@ -19,9 +19,9 @@ use crate::{
     store::{RocksStore, Store},
 };
 
-/// The kind of process that a data directory of the catalog is marked with.
+/// The process kind recorded in the catalog's data directory.
 pub(crate) const DATA_KIND: &str = "catalog";
-/// The version of the format of the catalog's data directory.
+/// The format version of the catalog's data directory.
 pub(crate) const DATA_FORMAT: u32 = 4;
 /// How often changed stocks are written to disk. Trades do not wait for that write, and a stock that changes many times
 /// within this interval is written once.

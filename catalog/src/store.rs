@@ -1,6 +1,6 @@
 //! Stores the copy of the inventory on disk.
 //!
-//! Changes collect in memory until a flush, and writes are not synced, so a crash can lose the newest changes. That is
+//! Changes are buffered until a flush, and writes are not fsynced, so a crash can lose the newest changes. That is
 //! safe: the log position is written together with the stocks, so the leader publishes the lost changes again.
 
 use std::{
@@ -183,7 +183,7 @@ impl Store for RocksStore {
     }
 }
 
-/// The RocksDB settings for the whole database. They keep its open files, threads and logs few.
+/// The RocksDB settings for the whole database. They limit its open files, threads and logs.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);

@@ -23,7 +23,7 @@ spec:
         - podSelector: { matchLabels: { app: catalog } }
         - podSelector: { matchLabels: { app: frontend } }
       ports: [{ port: service }]
-    # The live page /ui reads the admin ports of the replicas.
+    # The dashboard (/ui) reads the admin ports of the replicas.
     - from: [podSelector: { matchLabels: { app: frontend } }]
       ports: [{ port: admin }]
     - from: [podSelector: { matchLabels: { app: toolbox } }]

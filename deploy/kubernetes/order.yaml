@@ -31,7 +31,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Enough to finish open requests and hand over the leadership.
+      # Enough to finish in-flight requests and transfer leadership.
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:

@@ -13,7 +13,7 @@ spec:
     metadata:
       labels: { app: toolbox }
     spec:
-      # As process 1, 'sleep' ignores SIGTERM.
+      # As PID 1, 'sleep' ignores SIGTERM.
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
       enableServiceLinks: false

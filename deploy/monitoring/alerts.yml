@@ -2,7 +2,7 @@
 # scrape configuration. `scripts/check/alerts` checks this file and runs deploy/monitoring/alerts_test.yml.
 #
 # An alert with the severity 'page' means that clients fail or soon will, and that a person can do something about it. A ratio
-# also needs a least number of requests, so that one request of a quiet shop wakes nobody. The runbook shows how to run
+# also needs a minimum request count, so that one request in a quiet shop wakes nobody. The runbook shows how to run
 # 'bazaar' with each kind of installation.
 groups:
   - name: orders
@@ -35,12 +35,12 @@ groups:
         expr: bazaar_order_no_space == 1
         labels: { severity: page }
         annotations:
-          summary: New writes are refused, because disks are full
-          description: Reads, backups and the ends of holds still work. Make space on the disks of the replicas; trades then resume.
+          summary: New writes are refused because disks are full
+          description: Reads, backups and ending holds still work. Free space on the replicas' disks; trades then resume.
           runbook_url: docs/guides/operations.md#what-runs-out
       - alert: ReplicaMissing
         expr: up{job="bazaar-replica"} == 0
-        # Longer than the reboot of a machine.
+        # Longer than a machine reboot.
         for: 5m
         labels: { severity: page }
         annotations:
@@ -52,7 +52,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: Replica {{ $labels.instance }} has corrupt data and cannot begin its repair
+          summary: Replica {{ $labels.instance }} has corrupt data and cannot start its repair
           description: Run `bazaar status` to see whether it still votes, and what it waits for.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaRepaired
@@ -60,13 +60,13 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: Replica {{ $labels.instance }} has set corrupt files aside
-          description: Check its disk, then delete the directories corrupt-N in its data directory.
+          description: Check its disk, then delete the corrupt-N subdirectories of its data directory.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaDiverged
         expr: bazaar_order_diverged == 1
         labels: { severity: page }
         annotations:
-          summary: Replica {{ $labels.instance }} has different orders than another replica
+          summary: Replica {{ $labels.instance }} has orders that differ from another replica's
           description: A replica that differs from the majority stops serving. Keep all data directories, and run `bazaar status`.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ReplicaUnreliable
@@ -90,7 +90,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: The term changed {{ $value }} times within 10 minutes at {{ $labels.instance }}
-          description: Each election interrupts trades. Look for a replica that lacks CPU or waits for its disk, and for a network that loses packets.
+          description: Each election interrupts trades. Look for CPU starvation or disk stalls on a replica, and for packet loss.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: FsyncSlow
         expr: >
@@ -99,15 +99,15 @@ groups:
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: An fsync of the log takes {{ $value | humanizeDuration }} at {{ $labels.instance }}
-          description: Trades wait for it. Look for other programs on the same disk, and for disk errors.
+          summary: A log fsync takes {{ $value | humanizeDuration }} at {{ $labels.instance }}
+          description: Trades wait for it. Look for other processes using the same disk, and for disk errors.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: Divergence
         expr: increase(bazaar_order_divergences_total[1h]) > 0
         labels: { severity: page }
         annotations:
           summary: A change from the leader did not fit the catalog's copy
-          description: The catalog has loaded the correct data. Either the replicas were set back to disk snapshots, and the cluster needs a new id, or this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
+          description: The catalog has loaded the correct data. Either the replicas were rolled back to disk snapshots, and the cluster needs a new id, or this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: SnapshotOld
         expr: bazaar_order_last_log_index - bazaar_order_snapshot_index > 1000000
@@ -124,7 +124,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: No frontend runs
+          summary: No frontend is running
           description: No client is served. Start a frontend.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: FrontendMissing
@@ -144,7 +144,7 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests fail with a server error"
+          summary: "{{ $value | humanizePercentage }} of requests fail with a server error"
           description: bazaar_frontend_failures_total counts errors by kind. The usual causes are a missing leader and overload.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: TradesSlow
@@ -155,7 +155,7 @@ groups:
         for: 15m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the trades take longer than 100 ms"
+          summary: "{{ $value | humanizePercentage }} of trades take longer than 100 ms"
           description: This has lasted for 15 minutes. The Grafana dashboard shows the latency of each stage.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: GatewayFull
@@ -173,8 +173,8 @@ groups:
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: The catalog does not answer lookups
-          description: It is down, or cannot reach the leader. Trades continue. The leader answers the lookups, without any cache, so it has more work.
+          summary: The catalog is not serving lookups
+          description: It is down, or cannot reach the leader. Trades continue. The leader serves lookups uncached, which adds to its load.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: CacheLeaseLost
         expr: bazaar_frontend_cache_leased < 1 and bazaar_frontend_cache_capacity > 0 and on () max(bazaar_catalog_serving) == 1
@@ -228,13 +228,13 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory"
-          description: That is near the limit at which our manifests for Kubernetes kill it. If the load explains it, raise the limit and this threshold. Otherwise restart the process, and report it.
+          description: That is near the limit at which our Kubernetes manifests kill it. If the load explains it, raise the limit and this threshold. Otherwise restart the process, and report it.
           runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: FilesRunOut
         expr: process_open_fds{job=~"bazaar-.+"} / process_max_fds{job=~"bazaar-.+"} > 0.8
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its limit of open files"
+          summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its open file limit"
           description: At the limit it accepts no more connections. Raise the limit, or find the client that opens so many connections.
           runbook_url: docs/guides/operations.md#when-something-breaks

@@ -26,7 +26,7 @@ tests:
       - { eval_time: 10m, alertname: CatalogSilent, exp_alerts: [] }
       - { eval_time: 10m, alertname: ErrorRatio, exp_alerts: [] }
 
-  - name: no replica leads, then no replica answers
+  - name: no replica leads, then no replica responds
     interval: 15s
     input_series:
       - { series: 'bazaar_order_is_leader{instance="r1"}', values: '1x4 0x8 _x20' }

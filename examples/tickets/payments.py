@@ -1,5 +1,5 @@
 """A fake payment provider, and the shop's record of each payment. After each change of a payment, the provider sends the
-shop a notice (a webhook), again and again until the shop acknowledges it.
+shop a webhook and retries until the shop acknowledges it.
 
 In a real shop, `create_payment`, `close_unpaid` and `refund` also call your provider, while the other functions need
 only your database. The example shop also plays the provider's page, so here a page is just the id of its payment.
@@ -43,7 +43,7 @@ class Payment:
     basket: int
     cents: int
     hold: Basket  # The basket as it was when the page was made.
-    closes: float  # In seconds since 1970.
+    closes: float  # Unix time, in seconds.
     status: str  # "open", "declined", "paid" or "refunded".
     claimed: bool | None  # The result of `claim`, once there is one.
 
@@ -105,13 +105,13 @@ def get(id: str) -> Payment:
 
 
 def pay(id: str, card: str = "good", delay_seconds: float = 0) -> None:
-    """What the customer does on the provider's page, while that is open. The notice follows after the delay."""
+    """What the customer does on the provider's page, while that is open. The webhook follows after the delay."""
     sql = "UPDATE payments SET status = ?, notice_due = ? WHERE id = ? AND status IN ('open', 'declined') AND closes > ?"
     run_sql(file, sql, "declined" if card == "declined" else "paid", time.time() + delay_seconds, id, time.time())
 
 
 def notify(receiver: Callable[[Payment], object]) -> None:
-    """Delivers the notices that are due. A receiver acknowledges by returning."""
+    """Delivers the webhooks that are due. A receiver acknowledges by returning."""
     run_sql(file, SCHEMA)
     for (id,) in run_sql(file, "SELECT id FROM payments WHERE notice_due <= ?", time.time()):
         payment = get(id)
@@ -122,5 +122,5 @@ def notify(receiver: Callable[[Payment], object]) -> None:
             later = "UPDATE payments SET notice_due = ? + notice_pause, notice_pause = 2 * notice_pause"
             run_sql(file, f"{later} WHERE id = ?", time.time(), id)
         else:
-            # A change in the meantime has a notice of its own.
+            # A change in the meantime has its own webhook.
             run_sql(file, "UPDATE payments SET notice_due = NULL WHERE id = ? AND status = ?", id, payment.status)

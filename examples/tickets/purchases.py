@@ -1,4 +1,4 @@
-"""What the shop adds to the checkout: it knows whose purchases are whose, and takes tickets back.
+"""What the shop adds to the checkout: it tracks who owns each purchase and handles returns.
 
 Each step can run twice, in parallel, or again after a crash. The basket and the payment say how far a purchase is. The
 shop itself only records whose payment it is, and whether the customer has asked for a refund.
@@ -52,7 +52,7 @@ class Purchases:
             run_sql(self.file, "INSERT OR IGNORE INTO purchases VALUES (?, ?, ?, NULL)", attempt, account, payment)
 
     def receive(self, payment: Payment) -> None:
-        """Handles a notice of the provider. If this raises an error, the notice comes again."""
+        """Handles a provider webhook. If this raises, the webhook is redelivered."""
         checkout.finish_purchase(payment)
         # Whoever has refunded the payment, the tickets that it bought go back on sale. But a basket can have several
         # payments, and the refund of a duplicate must not take the tickets of another one.
@@ -67,7 +67,7 @@ class Purchases:
             self._take_back(purchase.attempt, purchase.payment)
 
     def work(self) -> None:
-        """One round of the worker: receives the provider's notices, and finishes the refunds that were interrupted."""
+        """One round of the worker: receives the provider's webhooks and finishes interrupted refunds."""
         payments.notify(self.receive)
         for attempt, payment in run_sql(self.file, "SELECT attempt, payment FROM purchases WHERE refund = 'asked'"):
             self._take_back(attempt, payments.get(payment))
@@ -116,7 +116,7 @@ class Purchases:
         try:
             checkout.bazaar.return_basket(basket["id"], key=f"return/{basket['id']}")
         except Rejected as error:
-            # This token has another name than the one that sold the tickets. Leave the work to the other processes.
+            # This token has a different name from the one that sold the tickets. Leave the work to the other processes.
             if error.kind == "forbidden":
                 raise
         # A rejection can mean that the box office has taken the tickets back already, or that the customer has sold
@@ -126,7 +126,7 @@ class Purchases:
 
     def _basket_of(self, payment: Payment) -> Basket:
         basket = checkout.bazaar.get_basket(payment.basket)
-        # A new cluster uses the same ids again.
+        # A new cluster reuses ids.
         if basket.get("reference") != payment.hold["reference"]:
             raise RuntimeError(f"basket {basket['id']} belongs to another purchase; settle the payment by hand")
         return basket

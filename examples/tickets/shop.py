@@ -54,7 +54,7 @@ def create_app(purchases: Purchases) -> Flask:
             cards=CARDS,
         )
         response = make_response(html, {"Cache-Control": "no-store"})
-        # With Lax, a link from another site brings the cookie along, but a form on another site does not.
+        # With Lax, a cross-site link sends the cookie but a cross-site form does not, which prevents CSRF.
         response.set_cookie("visitor", cookie, max_age=timedelta(days=365), httponly=True, samesite="Lax")
         return response
 

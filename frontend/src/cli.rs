@@ -32,12 +32,12 @@ const INSTANCE_PORT_STEP: u16 = 100;
 /// The public HTTP server of the stock bazaar. Flags override environment variables, which override the configuration
 /// file.
 #[derive(Debug, Parser)]
-#[command(name = "bazaar-frontend", version)]
+#[command(name = "bazaar-frontend", version, max_term_width = 80)]
 struct Args {
     #[command(flatten)]
     common: CommonArgs,
-    /// Number of this frontend if several run on this machine. Number 2 adds 100 to the configured ports, number 3 adds
-    /// 200, and so on.
+    /// Instance number, if several frontends run on this machine. Instance 2 adds 100 to the configured ports, instance
+    /// 3 adds 200, and so on.
     #[arg(long, env = "BAZAAR_FRONTEND_INSTANCE", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=INSTANCES_MAX))]
     instance: u16,
     /// Address of the public listener, for clients.
@@ -59,18 +59,18 @@ struct Args {
     /// Log file for cache changes: each line lists the cached stocks, up to 100.
     #[arg(long, env = "BAZAAR_FRONTEND_CACHE_LOG", value_name = "FILE")]
     cache_log: Option<PathBuf>,
-    /// Interval between health checks of the leader, in milliseconds.
+    /// Interval between leader health checks, in milliseconds.
     #[arg(long, env = "BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS", value_name = "MS")]
     health_check_interval_ms: Option<u64>,
     /// How long to retry a trade before it fails, in milliseconds.
     #[arg(long, env = "BAZAAR_FRONTEND_TRADE_DEADLINE_MS", value_name = "MS")]
     trade_deadline_ms: Option<u64>,
-    /// Close idle client connections after this time, in milliseconds. Set it higher than the idle timeout of a load
-    /// balancer in front.
+    /// Close idle client connections after this time, in milliseconds. Set it higher than the idle timeout of your load
+    /// balancer.
     #[arg(long, env = "BAZAAR_FRONTEND_IDLE_TIMEOUT_MS", value_name = "MS")]
     idle_timeout_ms: Option<u64>,
-    /// Answer to lookups while the catalog cannot guarantee current values: `strong` returns an error, `stale-ok`
-    /// returns possibly old values, marked as stale.
+    /// Lookup behaviour while the catalog cannot guarantee current values: `strong` returns an error, `stale-ok`
+    /// returns possibly stale values and marks them.
     #[arg(long, env = "BAZAAR_FRONTEND_READ_CONSISTENCY", value_name = "CONSISTENCY")]
     read_consistency: Option<ReadConsistency>,
     /// Serve the dashboard at /ui.
@@ -80,12 +80,12 @@ struct Args {
     /// cluster start'. It has no effect unless the public listener is on a loopback address.
     #[arg(long, env = "BAZAAR_PLAYGROUND", value_name = "DIR", requires = "playground_script")]
     playground: Option<PathBuf>,
-    /// Path of the program `bazaar`, which executes the dashboard's commands.
+    /// Path to the `bazaar` binary, which runs the dashboard's commands.
     #[arg(long, env = "BAZAAR_PLAYGROUND_SCRIPT", value_name = "FILE")]
     playground_script: Option<PathBuf>,
 }
 
-/// Runs the frontend with the arguments of the command line, and ends the process when it stops.
+/// Runs the frontend with the command-line arguments and exits when it stops.
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     // By default, leave one core to a replica on the same machine. On two cores, a second thread makes trades slower.
@@ -101,7 +101,7 @@ pub fn main() -> ExitCode {
         }
         if config.auth.is_none() && !config.frontend.public.ip().is_loopback() {
             tracing::warn!(
-                "tokens are off, so whoever reaches the public listener can trade; see docs/guides/security.md"
+                "tokens are off, so anyone who can reach the public listener can trade; see docs/guides/security.md"
             );
         }
         let listeners = Listeners {

@@ -1,8 +1,8 @@
 //! The frontend: the public HTTP server of the stock bazaar.
 //!
 //! Clients should not have to know which replica leads, or what to do during a failover. And most of their requests are
-//! lookups, which should not burden the leader. So the frontend answers lookups from a cache, and forwards trades and
-//! order reads to the leader. It stores nothing that must survive a restart, so a cluster can have several frontends.
+//! lookups, which should not burden the leader. So the frontend serves lookups from a cache, and forwards trades and
+//! order reads to the leader. It has no persistent state, so a cluster can have several frontends.
 //!
 //! # The parts
 //!
@@ -18,11 +18,11 @@
 //!
 //! - `http` has the routes. It parses requests, checks permissions, and builds responses.
 //! - [`lookup`] reads stocks: from the cache, from the catalog, or from the leader.
-//! - [`gateway`] combines requests into calls to the leader, and repeats them during a failover.
-//! - `order_stream` sends new orders and events to the clients that have subscribed.
+//! - [`gateway`] batches requests into calls to the leader and retries them during a failover.
+//! - `order_stream` sends new orders and events to subscribers.
 //! - `dashboard` shows the state of the cluster at `/ui`.
 //!
-//! The decisions that correctness depends on are in two state machines without I/O, [`lookup::cache`] and
+//! The correctness-critical logic is in two deterministic state machines without I/O, [`lookup::cache`] and
 //! [`gateway::state`]. They never read a clock, so tests can run them through any order of events.
 //!
 //! # Invariants
@@ -34,8 +34,8 @@
 //!
 //! # Example
 //!
-//! A client looks up `GameStart`. The cache lacks it, so the frontend fetches the quantity 100 from the catalog and
-//! keeps it. The client then buys 3, and the gateway sends this trade to the leader. Before the leader answers, the
+//! A client looks up `GameStart`. That is a cache miss, so the frontend fetches the quantity 100 from the catalog and
+//! keeps it. The client then buys 3, and the gateway sends this trade to the leader. Before the leader responds, the
 //! catalog makes the frontend drop the cached 100. So any lookup after the trade's response returns 97.
 //!
 //! # Where to begin

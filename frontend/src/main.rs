@@ -1,4 +1,4 @@
-//! The program `bazaar-frontend`. All its code is in the library of this crate.
+//! The `bazaar-frontend` binary. All its code is in this crate's library.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

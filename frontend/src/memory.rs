@@ -1,5 +1,4 @@
-//! Limits the memory for large bodies of requests and responses. This also limits the work on them that other requests
-//! wait for.
+//! Bounds the memory used by large request and response bodies, and with it how long they can delay other requests.
 
 use bazaar_protocol::{ApiError, ErrorKind};
 use bazaar_runtime::http::fair::{Pool, Share};

@@ -34,8 +34,7 @@ use crate::{
 /// The default of `frontend.connections_max`. A hostile client can make a connection take about 100 KB. With this many, and
 /// with the pools of [`BodyMemory`], a frontend fits into 512 MiB.
 const CONNECTIONS_MAX: usize = 3_000;
-/// The limit of connections on the internal listener, and on the admin listener. Only operators and monitoring use
-/// these two.
+/// The connection limit for each of the internal and admin listeners. Only operators and monitoring use these two.
 const INTERNAL_CONNECTIONS_MAX: usize = 64;
 /// How long an open public connection can still send a request after the shutdown has begun. This covers several round
 /// trips of a distant client. An idle connection delays the shutdown by this time.
@@ -80,7 +79,7 @@ impl Default for Options {
     }
 }
 
-/// Serves until `shutdown`, then finishes open requests and returns the cache's lease.
+/// Serves until `shutdown`, then drains in-flight requests and releases the cache's lease.
 ///
 /// # Errors
 /// If the cache log cannot be opened, the TLS or token files are invalid, a listener fails, or a background task ends
@@ -164,7 +163,7 @@ pub async fn run(
     let internal = serve(tls.internal(listeners.internal), internal_routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
-        // The link to the catalog must stay open until the public listener has answered its last lookup. `drained` is
+        // The link to the catalog must stay open until the public listener has served its last lookup. `drained` is
         // cancelled at that moment, and ends the link.
         let drained = CancellationToken::new();
         let public = async {
@@ -183,8 +182,8 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = serving => result,
-        // A restored cluster has replaced ours, so stop at once, without answering the open requests. Their clients
-        // retry, and the restarted frontend handles them in the new cluster.
+        // A restored cluster has replaced ours, so stop at once, without responding to in-flight requests. Their
+        // clients retry, and the restarted frontend handles them in the new cluster.
         replaced = replicas.run() => Err(replaced.into()),
         never = streams.run_poller() => match never {},
         // Exit, so that the process is restarted: without the gateway every trade would fail.
@@ -206,7 +205,7 @@ async fn ui_ended(task: Option<&mut JoinHandle<()>>, shutdown: &CancellationToke
     Some(ended_early(task?, "the dashboard's task", shutdown).await)
 }
 
-/// The maximum of public connections, reduced to what the open file limit allows.
+/// The public connection limit, reduced to what the open file limit allows.
 fn connections_max(config: &ClusterConfig) -> usize {
     let allowed = open_files::percent(40);
     if let Some(configured) = config.frontend.connections_max.filter(|configured| *configured > allowed) {

@@ -1,4 +1,4 @@
-//! The command line of the order replica.
+//! The order replica's command line.
 
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -34,7 +34,7 @@ use crate::{
 
 /// An order replica of the stock bazaar.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version, max_term_width = 80)]
 struct Args {
     #[command(flatten)]
     common: CommonArgs,
@@ -44,27 +44,27 @@ struct Args {
     /// Data directory [default: data/replica-N].
     #[arg(long, env = "BAZAAR_ORDER_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Listen address for trades and reads. Set it if it differs from the address in the configuration, which other
-    /// processes connect to.
+    /// Listen address for trades and reads. Set it if it differs from the configured address, which other processes
+    /// connect to.
     #[arg(long, env = "BAZAAR_ORDER_SERVICE", value_name = "ADDRESS")]
     service: Option<Address>,
-    /// Listen address for Raft messages, likewise.
+    /// Listen address for Raft messages (see --service).
     #[arg(long, env = "BAZAAR_ORDER_PEERS", value_name = "ADDRESS")]
     peers: Option<Address>,
-    /// Listen address for administration and metrics, likewise.
+    /// Listen address for administration and metrics (see --service).
     #[arg(long, env = "BAZAAR_ORDER_ADMIN", value_name = "ADDRESS")]
     admin: Option<Address>,
-    /// Start a new cluster with this name, together with the other replicas in the configuration. Without this option,
-    /// a replica with an empty data directory waits until it is added to a cluster.
+    /// Start a new cluster with this name, together with the other configured replicas. Without this option, a replica
+    /// with an empty data directory waits until it is added to a cluster.
     #[arg(long, env = "BAZAAR_ORDER_BOOTSTRAP", value_name = "CLUSTER")]
     bootstrap: Option<String>,
-    /// Let SIGUSR1 cut this replica off from the others, and SIGUSR2 end that. Only `bazaar cluster` sets this.
+    /// Let SIGUSR1 isolate this replica and SIGUSR2 reconnect it. Only `bazaar cluster` sets this.
     #[arg(long, hide = true)]
     allow_isolation: bool,
 }
 
-/// Jobs that the command `bazaar` hands to this program, because `bazaar` itself is built without RocksDB. Each job
-/// prints its result as JSON.
+/// Jobs that the `bazaar` CLI delegates to this binary, because the CLI is built without RocksDB. Each job prints its
+/// result as JSON.
 #[derive(Debug, Parser)]
 enum Job {
     /// For `bazaar log --data`.
@@ -84,7 +84,7 @@ enum Job {
 }
 
 impl Job {
-    /// Does the job, and prints its result as one line of JSON.
+    /// Runs the job and prints its result as one line of JSON.
     fn run(self) -> Result<()> {
         let result = match self {
             Self::ReadLog { after, limit, data } => {
@@ -103,7 +103,7 @@ impl Job {
     }
 }
 
-/// Runs the program: a single job for `bazaar` if the arguments name one, and otherwise a replica.
+/// Runs a single job for `bazaar` if the arguments name one, and otherwise a replica.
 pub fn main() -> ExitCode {
     // The arguments of a server are never a valid job.
     if let Ok(job) = Job::try_parse() {

@@ -10,17 +10,17 @@ metric_table! {
         ROLE: gauge_named "bazaar_order_role" ["role"] "1 for the replica's current role, 0 for the others: leader, follower, candidate, learner.";
         READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum that stores its entries, or keeps up with a leader; else 0.";
         NO_SPACE: gauge_named "bazaar_order_no_space" "1 if the replica leads and refuses new writes because disks are full, else 0.";
-        CORRUPT: gauge_named "bazaar_order_corrupt" "1 while the replica has corrupt data and waits for its repair, else 0.";
-        CORRUPT_COPIES: gauge_named "bazaar_order_corrupt_copies" "Directories in the data directory with the files of earlier repairs.";
+        CORRUPT: gauge_named "bazaar_order_corrupt" "1 while the replica has corrupt data and awaits repair, else 0.";
+        CORRUPT_COPIES: gauge_named "bazaar_order_corrupt_copies" "Subdirectories of the data directory with files set aside by earlier repairs.";
         DIVERGED: gauge_named "bazaar_order_diverged" "1 if the replica's orders differ from those of another replica, else 0.";
         PROBLEMS: gauge_named "bazaar_order_problems" "Number of problems in the replica's health: stalled disks and followers, unreachable replicas, different orders.";
         TERM: gauge_named "bazaar_order_term" "The current Raft term.";
         LAST_INDEX: gauge_named "bazaar_order_last_log_index" "The last index in the replica's log.";
         COMMITTED_INDEX: gauge_named "bazaar_order_committed_index" "The highest log index that the replica knows to be committed.";
         APPLIED_INDEX: gauge_named "bazaar_order_applied_index" "The last log index that the replica applied.";
-        RELEASED_INDEX: gauge_named "bazaar_order_released_index" "Leader: the log index up to which answers may be sent. Others: 0.";
+        RELEASED_INDEX: gauge_named "bazaar_order_released_index" "Leader: the log index up to which responses may be sent. Others: 0.";
         QUORUM_ACK_AGE: gauge_named "bazaar_order_quorum_ack_age_seconds"
-            "Leader: time since it sent the newest message that a quorum answered. Others: NaN.";
+            "Leader: time since it sent the newest message that a quorum acknowledged. Others: NaN.";
         VOTERS: gauge_named "bazaar_order_voters" "Number of voters.";
         FOLLOWER_LAG_ENTRIES: gauge_named "bazaar_order_follower_lag_entries" ["replica"]
             "Leader: log entries that the member lacks; NaN if unknown. Others: NaN.";
@@ -28,7 +28,7 @@ metric_table! {
             "Leader: age of the oldest log entry that the member lacks; NaN if unknown. Others: NaN.";
         OPEN_HOLDS: gauge_named "bazaar_order_open_holds" "Baskets that are held. At 250,000, new holds are rejected.";
         ORDERS: gauge_named "bazaar_order_orders" "Orders stored by the replica.";
-        WAITING_REQUESTS: gauge_named "bazaar_order_waiting_requests" "Leader: requests with trades or listing changes that are not answered yet.";
+        WAITING_REQUESTS: gauge_named "bazaar_order_waiting_requests" "Leader: in-flight requests with trades or listing changes.";
         LOG_BYTES: gauge_named "bazaar_log_file_bytes" "Size of the log files, without the newest entries.";
         STATE_BYTES: gauge_named "bazaar_order_state_bytes" "Size of the state files, without the newest changes.";
         SNAPSHOT_AGE: gauge_named "bazaar_order_snapshot_age_seconds" "Age of the newest snapshot; NaN if there is none.";
@@ -38,17 +38,17 @@ metric_table! {
             "Time from sending log entries to a follower until it reports them as synced.";
         APPLY_SECONDS: histogram_named "bazaar_order_apply_seconds"
             "Time to apply a batch of committed log entries.";
-        PUBLISH_SECONDS: histogram_named "bazaar_order_publish_seconds" "Time of a call that publishes trades, until the catalog has exposed them.";
+        PUBLISH_SECONDS: histogram_named "bazaar_order_publish_seconds" "Duration of a call that publishes trades, until the catalog has exposed them.";
         ANNOUNCEMENTS: counter_named "bazaar_order_announcements_total" "Log entries whose stocks the leader has announced to the catalog before their commit.";
         PUBLISH_FAILURES: counter_named "bazaar_order_publish_failures_total" "Times that the leader could not publish trades, because the catalog was not connected.";
         REFUSED_LEASES: counter_named "bazaar_order_refused_leases_total"
-            "Lease requests that were refused because the catalog has delayed trades.";
-        RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its requests are answered.";
+            "Lease requests refused because the catalog delayed trades.";
+        RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its responses are sent.";
         DIVERGENCES: counter_named "bazaar_order_divergences_total" "Batches that did not fit the catalog's copy, so that it asked for the inventory.";
         LOG_APPEND_SECONDS: histogram_named "bazaar_log_append_seconds"
             "Time to write log entries to memory and to the write-ahead log's buffer.";
-        LOG_FSYNC_SECONDS: histogram_named "bazaar_log_fsync_seconds" "Time of an fsync of the log.";
-        LOG_FLUSHES: counter_named "bazaar_log_flushes_total" "Number of fsyncs of the log.";
+        LOG_FSYNC_SECONDS: histogram_named "bazaar_log_fsync_seconds" "Log fsync latency.";
+        LOG_FLUSHES: counter_named "bazaar_log_flushes_total" "Number of log fsyncs.";
         LOG_CALLBACKS: histogram_named "bazaar_log_callbacks_per_flush" "Number of writes that one fsync made durable.";
     }
 }

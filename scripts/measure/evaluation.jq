@@ -16,21 +16,21 @@ $sweep[0] as $sweep | $failover[0] as $failover
     + "and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms." end;
 "# Evaluation
 \(if $quick == "" then "" else "\n**This was a quick run: its figures and observations mean nothing.**\n" end)
-`scripts/measure/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) has the rates under high load.
+`scripts/measure/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) covers throughput under high load.
 
 ## What the cache is worth
 
-\($sweep.clients) clients each look up one of ten stocks at random, and then trade it with a given probability. At the end they read their orders back. One cluster has a cache of \($cache_size) stocks, and another has none. They take turns; each point is the median of \($sweep.repeats) runs of \($sweep.requests) lookups.
+\($sweep.clients) clients each look up one of ten stocks at random, and then trade it with a given probability. At the end they read their orders back. One cluster has a cache of \($cache_size) stocks, and another has none. Runs are interleaved; each point is the median of \($sweep.repeats) runs of \($sweep.requests) lookups.
 
-![Latency of lookups by probability of a trade, with and without the cache](evaluation/lookup.svg)
+![Lookup latency by trade probability, with and without the cache](evaluation/lookup.svg)
 
-![Latency of trades](evaluation/trade.svg)
+![Trade latency](evaluation/trade.svg)
 
-![Latency of order reads](evaluation/order-read.svg)
+![Order read latency](evaluation/order-read.svg)
 
 ![Time of the whole run](evaluation/run.svg)
 
-Mean latencies and the time of the whole run, in milliseconds ([all figures](evaluation/sweep.json)):
+Mean latencies and total run time, in milliseconds ([all figures](evaluation/sweep.json)):
 
 | probability | hits | lookup, cache on | off | trade, on | off | order read, on | off | whole run, on | off |
 |---|---|---|---|---|---|---|---|---|---|
@@ -54,7 +54,7 @@ Five clients look up stocks and trade after half of the lookups. They do not ret
 
 ### Can clients notice a crash?
 
-Only as a delay: \($failover.failed) of \([$failover.rounds[].clients | .lookup.count + .trade.count] | add) requests failed. The frontend holds trades until it has found the new leader, and sends them again with the same keys.
+Only as a delay: \($failover.failed) of \([$failover.rounds[].clients | .lookup.count + .trade.count] | add) requests failed. The frontend holds trades until it has found the new leader, then retries them with the same keys.
 
 - \(longest("the leader"; .victim == .leader))
 - \(longest("a follower"; .victim != .leader))
@@ -73,4 +73,4 @@ $ bazaar workload --all-stocks --clients 5 --prob 0.4
 $ bazaar failover --all-stocks --clients 5 --victim random --rounds \($failover.rounds | length)
 \($failover_text)```
 
-`FROM` and `TO` are the leader before and after the crash. `TOTAL MS` is the time around the election in which no trade at all was answered; a single trade can take longer. If a follower was killed, it is the longest such time. The median in the last line covers all rounds, also those that killed a follower."
+`FROM` and `TO` are the leader before and after the crash. `TOTAL MS` is the time around the election in which no trade at all got a response; a single trade can take longer. If a follower was killed, it is the longest such time. The median in the last line covers all rounds, also those that killed a follower."

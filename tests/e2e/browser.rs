@@ -1,4 +1,4 @@
-//! A headless Chromium, for tests of the dashboard.
+//! A headless Chromium, for dashboard tests.
 
 use std::{
     fs,

@@ -1,10 +1,10 @@
 //! End-to-end tests with real processes, disks, networks and tools. `scripts/test --all` runs them.
 //!
-//! Most tests start a cluster of their own with `tests/harness`, and use it as a client or an operator would. The
-//! modules are sorted by topic. For example, `faults` checks the guarantees while processes crash, `disks` corrupts the
-//! files of replicas, and `lifecycle` creates and upgrades clusters.
+//! Most tests start their own cluster with `tests/harness` and use it as a client or an operator would. The modules are
+//! grouped by topic. For example, `faults` checks the guarantees while processes crash, `disks` corrupts replica files,
+//! and `lifecycle` creates and upgrades clusters.
 //!
-//! A test that needs root, a browser or another tool names that as a feature of this crate, and is skipped without it.
+//! A test that needs root, a browser or another tool declares it as a feature of this crate, and is skipped without it.
 //! `tests/README.md` says where a new test goes.
 
 mod api;

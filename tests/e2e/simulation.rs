@@ -1,4 +1,4 @@
-//! Seeds of the simulation.
+//! Deterministic simulation tests, one run per seed.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 

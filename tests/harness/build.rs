@@ -1,4 +1,4 @@
-//! Exists because only a crate with a build script learns from Cargo, in `OUT_DIR`, into which directory it is built.
+//! Exists because Cargo sets `OUT_DIR`, which reveals the build directory, only for crates with a build script.
 
 fn main() {
     // Otherwise a change to any file of this crate would run the script again.

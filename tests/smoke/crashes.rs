@@ -1,4 +1,4 @@
-//! When a replica crashes, no order is lost or made twice, and the replica catches up afterwards.
+//! When a replica crashes, no order is lost or duplicated, and the replica catches up afterwards.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{

@@ -1,4 +1,4 @@
-//! The commands of the README work as they are written.
+//! The README commands work as written.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Shared functions of the scripts, and `scripts/cluster`.
+//! Shared script functions, and `scripts/cluster`.
 
 use std::{fs, process::Command};
 
@@ -50,7 +50,7 @@ fn forget_settings_removes_all_bazaar_variables() -> Result<()> {
 #[test]
 fn the_cluster_script_finds_its_checkout_and_programs_from_any_directory() -> Result<()> {
     let target = executable_directory()?;
-    // A stand-in for the program that prints how it was called.
+    // A stub for the CLI that prints how it was called.
     let lines = r#"
         forget_settings
         mkdir "$1/release"
@@ -100,7 +100,7 @@ fn the_first_script_restores_the_execute_bits_that_an_archive_has_lost() -> Resu
 
 #[test]
 fn a_build_respects_the_tightest_limit_on_jobs_processors_and_memory() -> Result<()> {
-    // A host with 16 processors and 64 GiB. The process is in the cgroup /a/b, and each job needs 2 GiB.
+    // A host with 16 CPUs and 64 GiB. The process is in the cgroup /a/b, and each job needs 2 GiB.
     let host = r#"
         cd "$1"
         proc=$PWD cgroups=$PWD CARGO_HOME=$PWD

@@ -1,4 +1,4 @@
-//! A few seeds of the simulation. `tests/e2e` runs more.
+//! A few simulation seeds. `tests/e2e` runs more.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Starts that must fail: with one error message, a non-zero exit code, and nothing left behind.
+//! Startup failures: one error message, a non-zero exit code, and nothing left behind.
 
 use std::{fs, net::TcpListener, process::Command};
 

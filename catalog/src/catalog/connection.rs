@@ -21,10 +21,10 @@ impl Catalog {
     ///
     /// # Errors
     ///
-    /// `overloaded` if [`FRONTENDS_MAX`] frontends are connected already.
+    /// `overloaded` if [`FRONTENDS_MAX`] frontends are already connected.
     pub(crate) fn serve_frontend(self: &Arc<Self>, hello: CacheHello, mut link: FrontendLink) -> Result<(), ApiError> {
         let permit = Arc::clone(&self.links).try_acquire_owned().map_err(|_| {
-            ApiError::new(ErrorKind::Overloaded, format!("{FRONTENDS_MAX} frontends are connected already; stop one"))
+            ApiError::new(ErrorKind::Overloaded, format!("{FRONTENDS_MAX} frontends are already connected; stop one"))
         })?;
         let location = Location { public: hello.public, host: Client::current() };
         let cache = self.update(|mirror, frontends, now| {
@@ -63,7 +63,7 @@ impl Catalog {
             FrontendToCatalog::Acknowledge { prefetch } if prefetch.len() <= PREFETCHES_MAX => {
                 mirror.acknowledge(cache, prefetch);
                 // The new values are usually sent later, when the change is exposed. If this acknowledgement is late
-                // and the change is exposed already, they are sent now.
+                // and the change is already exposed, they are sent now.
                 self.send_due(mirror, frontends, now);
                 self.acks_changed.notify_one();
                 true

@@ -1,8 +1,8 @@
-//! Keeps the link of each frontend, and measures how long each frontend has delayed trades. A frontend that delays them
-//! too much gets no lease for a while (lease rule R10).
+//! Tracks each frontend's link and how long it delays trades. A frontend that delays them too much gets no lease for a
+//! while (lease rule R10).
 //!
-//! The leases themselves are in the mirror, and do not depend on anything here. In particular, a closed link ends no
-//! lease: the frontend may still be running and using its cache.
+//! The leases themselves are in the mirror, and do not depend on anything here. In particular, closing a link does not
+//! end its lease: the frontend may still be running and using its cache.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -211,7 +211,7 @@ impl Frontends {
             // Compare with the nearest other frontend. If all frontends are slow, the cause is the catalog or the load.
             // None of them is blamed then, because losing their caches would add to the load.
             Some(nearest) => nearest.max(self.commit_time),
-            // A frontend that is alone delays only its own clients, so it may take as long as a whole lease.
+            // A lone frontend delays only its own clients, so it may take as long as a whole lease.
             None => self.leases.ttl(),
         }
     }

@@ -8,16 +8,16 @@
 //! 3. [`Catalog::expose`] sends the invalidations, and sleeps until the mirror lets lookups see the new values.
 //!
 //! For example, a change of one stock may wait in step 3 for two frontends. Their acknowledgements arrive in
-//! `connection.rs`, which passes them to the mirror and wakes the change. `frontends.rs` then records how long each of
-//! the two has made the change wait.
+//! `connection.rs`, which passes them to the mirror and wakes the change. `frontends.rs` then records how long each one
+//! delayed the change.
 //!
 //! If the leader has announced the change, [`Catalog::announce`] has sent the invalidations earlier, and step 3 usually
 //! finds them acknowledged.
 //!
 //! Two invariants hold here. A message for a frontend is queued while the mirror is locked, so frontends see the
-//! mirror's decisions in order. And a change that has begun runs to its end, unless the catalog stops.
+//! mirror's decisions in order. Once started, a change runs to completion, unless the catalog stops.
 //!
-//! Begin reading at [`Catalog::expose`].
+//! Start reading at [`Catalog::expose`].
 
 mod connection;
 mod frontends;
@@ -57,9 +57,9 @@ use crate::{
     store::Store,
 };
 
-/// The largest number of frontends that can have a link to the catalog. Further frontends read stocks from the leader.
+/// The maximum number of frontends that can have a link to the catalog. Further frontends read stocks from the leader.
 const FRONTENDS_MAX: usize = 1_024;
-/// The largest number of changes from the leader that the catalog accepts at a time. One is in progress, and the
+/// The maximum number of changes from the leader that the catalog accepts at a time. One is in progress, and the
 /// others, such as a leader's retry, wait.
 const PUBLISHES_MAX: usize = 8;
 
@@ -72,9 +72,9 @@ pub(crate) struct Catalog {
     mirror: RwLock<Mirror>,
     pub(crate) clock: Clock,
     pub(crate) leases: LeaseConfig,
-    /// The links of the frontends. Code that needs both locks takes this one before `mirror`.
+    /// The frontend links. Code that needs both locks takes this one before `mirror`.
     frontends: parking_lot::Mutex<Frontends>,
-    /// One permit for each connection of a frontend.
+    /// One permit for each frontend connection.
     links: Arc<Semaphore>,
     /// The copy on disk. A change holds this lock from start to end, so changes run one at a time. The value is `None`
     /// once the catalog has stopped.
@@ -133,7 +133,7 @@ impl Catalog {
     fn update<R>(&self, change: impl FnOnce(&mut Mirror, &mut Frontends, MonotonicTime) -> R) -> R {
         let mut frontends = self.frontends.lock();
         let mut mirror = self.mirror.write();
-        // A half-made change could lose track of a cache. Aborting is safe, because a restarted catalog waits until all
+        // A partial change could lose track of a cache. Aborting is safe, because a restarted catalog waits until all
         // earlier leases have ended (lease rule R6).
         let _guard = AbortOnPanic;
         change(&mut mirror, &mut frontends, self.clock.now())
@@ -168,8 +168,8 @@ impl Catalog {
         self.waits_changed.notify_waiters();
     }
 
-    /// Lets a new lookup of the stock `name`, or with `None` of a list, wait for the announced entry that it needs. That
-    /// takes about one lease at most. Returns the entry, which the caller must pass to the mirror when it reads.
+    /// Waits for the announced entry needed by a new lookup of the stock `name` (`None` for a list). That takes about
+    /// one lease at most. Returns the entry, which the caller must pass to the mirror when it reads.
     pub(crate) async fn await_announced(&self, name: Option<StockName>) -> Option<LogPosition> {
         let entry = self.read().entry_to_await(name)?;
         loop {
@@ -405,7 +405,7 @@ impl Catalog {
                 request,
                 index,
                 took_ms = took.as_millis() as u64,
-                "trades waited long for frontends to drop their cached stocks"
+                "trades were delayed by slow cache invalidation"
             );
         } else {
             tracing::debug!(request, index, "exposed a batch");

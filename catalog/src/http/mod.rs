@@ -1,8 +1,8 @@
 //! The catalog's HTTP listener, which is not public.
 //!
 //! Frontends open their links here, and then send all their lookups over those links. The other routes are for
-//! operators and tools: `reads.rs` answers lookups and the readiness probe, and `admin.rs` forwards changes of stocks
-//! to the leader. [`routes()`] lists all routes, and says who may call them.
+//! operators and tools: `reads.rs` serves lookups and the readiness probe, and `admin.rs` forwards stock changes to the
+//! leader. [`routes()`] lists all routes and who may call them.
 
 mod admin;
 mod reads;
@@ -31,13 +31,13 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::catalog::Catalog;
 
-/// What the HTTP handlers share.
+/// State shared by the HTTP handlers.
 #[derive(Clone)]
 pub(crate) struct AppState {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) shutdown: tokio_util::sync::CancellationToken,
-    /// The data directory, for the metrics about its disk.
+    /// The data directory, for disk metrics.
     pub(crate) data: PathBuf,
 }
 

@@ -1,4 +1,4 @@
-//! Lookups. The catalog answers them only with a lease, unless the client accepts a stale answer.
+//! Lookups. The catalog serves them only under a lease, unless the client accepts stale values.
 
 use std::sync::atomic::Ordering;
 
@@ -175,7 +175,7 @@ pub(super) async fn ready(
     Ok((StatusCode::OK, "ready\n"))
 }
 
-/// Waits for the announced entry that a lookup needs, and returns it. A client that accepts an old value needs none.
+/// Waits for the announced entry that a lookup needs, and returns it. A client that accepts a stale value needs none.
 async fn await_announced(
     app: &AppState,
     name: Option<StockName>,
@@ -185,7 +185,7 @@ async fn await_announced(
 }
 
 /// Checks that the client may be given `reading`, and returns the headers that say how current it is. A value that may
-/// be old is an error, unless the client has asked for `consistency=stale`.
+/// be stale is an error, unless the client has asked for `consistency=stale`.
 fn read_headers<T>(reading: &Reading<T>, consistency: Option<Consistency>) -> Result<HeaderMap, ApiFailure> {
     let mut extra = HeaderMap::new();
     if consistency == Some(Consistency::Stale) {

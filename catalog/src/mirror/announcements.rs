@@ -1,11 +1,11 @@
-//! The entries that leaders have announced, and that the catalog has not exposed yet (lease rules R12 and R13).
+//! Entries that are announced but not yet exposed (lease rules R12 and R13).
 //!
 //! An announcement names the stocks that an entry is expected to change. It goes through three steps:
 //!
 //! | step | the caches | lookups of its stocks at the catalog |
 //! |---|---|---|
 //! | received | are told to drop the stocks | return the old values, which must not be cached |
-//! | confirmed | have dropped them, so the leader may answer the entry's trades | wait |
+//! | confirmed | have dropped them, so the leader may acknowledge the entry's trades | wait |
 //! | ended | may have the stocks again | return the new values |
 
 use std::collections::VecDeque;

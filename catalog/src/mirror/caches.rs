@@ -19,7 +19,7 @@ pub type CacheId = u64;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Unacknowledged {
     stocks: InvalidatedStocks,
-    /// When the leases end that were granted before the invalidation. Until then, the cache may return its stocks.
+    /// When the leases granted before the invalidation expire. Until then, the cache may return its stocks.
     until: MonotonicTime,
 }
 
@@ -87,7 +87,7 @@ impl Caches {
                 }
                 InvalidatedStocks::Named(names) => {
                     let mut names = names.clone();
-                    // Keep the names that this cache may hold, and strike them from its record at the same time.
+                    // Keep the names that this cache may hold, and remove them from its record at the same time.
                     names.retain(|name| cache.stocks.remove(name));
                     if names.is_empty() {
                         continue;
@@ -132,7 +132,7 @@ impl Caches {
     }
 
     /// Cleans up after leases that have ended by `now`. The record of a closed link is removed once its lease is over,
-    /// because that frontend can no longer answer from its cache.
+    /// because that frontend can no longer serve from its cache.
     pub(super) fn forget_past(&mut self, now: MonotonicTime) {
         self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
         for cache in self.by_id.values_mut() {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bazaar_protocol::MonotonicTime;
 
-/// The largest number of leases that are kept. Beyond it, the oldest is dropped. That is safe: at worst, the catalog
-/// stops answering lookups earlier.
+/// The maximum number of leases that are kept. Beyond it, the oldest is dropped. That is safe: at worst, the catalog
+/// stops serving lookups earlier.
 const GRANTS_MAX: usize = 64;
 
 /// One lease from a leader.
@@ -41,8 +41,8 @@ impl Grants {
 
     /// The remaining time of the longest lease whose floor is at most `exposed`; `None` if there is no such lease.
     pub(super) fn longest(&self, exposed: u64, now: MonotonicTime) -> Option<Duration> {
-        // The leader may have answered trades up to a lease's floor without waiting for the catalog. Lookups would miss
-        // those trades until the floor is exposed, so a lease with a higher floor is skipped.
+        // The leader may have acknowledged trades up to a lease's floor without waiting for the catalog. Lookups would
+        // miss those trades until the floor is exposed, so a lease with a higher floor is skipped.
         let usable = self.0.iter().filter(|grant| grant.floor <= exposed && grant.end > now);
         usable.map(|grant| grant.end.since(now)).max()
     }

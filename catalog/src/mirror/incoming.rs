@@ -1,7 +1,7 @@
 //! Checks what a leader publishes, so that the copy only moves forward and misses no change (lease rule R9).
 //!
-//! Requests can be late, repeated, or from a leader that has been replaced. None of that makes their content wrong,
-//! because committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
+//! Requests can be delayed, duplicated, or from a deposed leader. None of that makes their content wrong, because
+//! committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
 
 use bazaar_protocol::{
     ApiError,
@@ -39,9 +39,9 @@ impl Mirror {
         }
         if *previous != self.applied {
             // A batch that starts later leaves a gap, for example after a crash that lost writes. Stocks that changed
-            // only in the gap would stay old. A batch that starts earlier was repeated or overtaken. Its changes are
-            // merged, so the new part cannot be checked on its own. In both cases the copy stays as it is, and the reply
-            // tells the leader where to start.
+            // only in the gap would stay old. A batch that starts earlier was duplicated or reordered. Its changes are
+            // merged, so the new part cannot be checked on its own. In both cases the copy stays as it is, and the
+            // reply tells the leader where to start.
             return Ok(BatchVerdict::Apply(self.empty_change()));
         }
         let mut records = self.stocks.len();

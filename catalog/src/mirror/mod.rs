@@ -5,8 +5,8 @@
 //! *exposed* when lookups return it. In between, the change is *pending*, and waits until no cache can return the old
 //! value.
 //!
-//! The [`Mirror`] does no I/O and reads no clock. The caller passes the time and sends the messages, so a model checker
-//! can run the same code as the server.
+//! The [`Mirror`] is deterministic: it does no I/O and reads no clock. The caller passes the time and sends the
+//! messages, so a model checker can run the same code as the server.
 //!
 //! # The parts
 //!
@@ -17,15 +17,15 @@
 //!
 //! # Invariants
 //!
-//! The numbers are those of the lease rules in `docs/internals/leases.md`.
+//! The numbers refer to the lease rules in `docs/internals/leases.md`.
 //!
 //! - At most one change is pending.
 //! - A frontend's lease never outlasts the catalog's own (R2).
-//! - After a start, the catalog is *silent* for one lease duration plus the margin: it exposes nothing and grants
+//! - After startup, the catalog is *silent* for one lease duration plus the margin: it exposes nothing and grants
 //!   nothing, because frontends may still have leases from the previous process (R6).
-//! - The caller sends each frontend its messages in the order in which the mirror has returned them (R7).
+//! - The caller sends each frontend its messages in the order the mirror returned them (R7).
 //! - A change is exposed only when every frontend that may have cached one of its stocks has acknowledged the
-//!   invalidation, or when the leases that this frontend had before are over (R8).
+//!   invalidation, or when its earlier leases have expired (R8).
 //! - The copy only moves forward (R9), unless the leader finds that it does not match the log (R11).
 //! - An announced stock enters no cache. Once the announcement is confirmed, its lookups wait for the entry (R12).
 //!
@@ -42,7 +42,7 @@
 //! reply            tells the leader that the trade is exposed
 //! ```
 //!
-//! Begin reading at [`Mirror::begin`] and [`Mirror::advance`].
+//! Start reading at [`Mirror::begin`] and [`Mirror::advance`].
 
 mod announcements;
 mod caches;
@@ -99,7 +99,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Creates the mirror of a catalog that starts at `now` with the stored `copy`. The mirror begins silent, until all
+    /// Creates the mirror of a catalog that starts at `now` with the stored `copy`. The mirror stays silent until all
     /// leases from an earlier process have ended.
     pub fn new(leases: LeaseConfig, copy: InventoryCopy, now: MonotonicTime) -> Self {
         let silence = leases.granted(leases.ttl());
@@ -207,7 +207,7 @@ impl Mirror {
         invalidations
     }
 
-    /// Gives up the copy, because it does not match the leader's log (lease rule R11). Returns the change that empties
+    /// Discards the copy, because it does not match the leader's log (lease rule R11). Returns the change that empties
     /// the copy and all caches; the caller must store it and pass it to [`Self::begin`].
     ///
     /// The catalog then behaves as after a start with an empty disk: it is silent until all leases have ended. So even
@@ -252,8 +252,8 @@ impl Mirror {
             return Advance::Exposed(None);
         }
         if now < self.silent_until {
-            // The catalog has just started or discarded its copy. Frontends that it knows nothing about may still
-            // answer from their caches under earlier leases, so wait until those have ended (lease rule R6).
+            // The catalog has just started or discarded its copy. Frontends that it knows nothing about may still serve
+            // from their caches under earlier leases, so wait until those have ended (lease rule R6).
             return Advance::Waits(self.silent_until);
         }
         if let Some(first_end) = self.caches.awaited(|name| self.is_pending(name), now).map(|(_, until)| until).min() {
@@ -305,7 +305,7 @@ impl Mirror {
         self.grants.add(grant.floor, asked_at.plus(grant.duration), now);
     }
 
-    /// Grants a lease to the frontend that owns `cache`, and returns its duration. The frontend may answer lookups from
+    /// Grants a lease to the frontend that owns `cache`, and returns its duration. The frontend may serve lookups from
     /// its cache for that long. Returns `None` if the catalog has no usable lease from the leader.
     pub fn renew(&mut self, cache: CacheId, now: MonotonicTime) -> Option<Duration> {
         // The duration has two limits. It must not exceed the rest of the catalog's own lease, because the leader knows
@@ -326,7 +326,7 @@ impl Mirror {
         if now < self.silent_until { None } else { self.grants.longest(self.exposed, now) }
     }
 
-    /// Whether the catalog may answer lookups with current values at `now`, and if not, why.
+    /// Whether the catalog may serve lookups with current values at `now`, and if not, why.
     pub fn serving(&self, now: MonotonicTime) -> Serving {
         if now < self.silent_until {
             Serving::Silent
@@ -380,7 +380,7 @@ impl Mirror {
         if let Serving::Awaits(entry) = reading.serving {
             *self.caches.get(cache).waits.entry(Wait { entry, name }).or_default() |= for_cache;
         }
-        // While a change of this stock is pending or announced, its invalidations have been sent already. Nothing would
+        // While a change of this stock is pending or announced, its invalidations were already sent. Nothing would
         // remove the old value from the cache in time, so the frontend must not cache it (lease rules R8 and R12).
         let is_changing = self.is_pending(name) || self.announcements.contains(name);
         let cacheable = for_cache && reading.value.is_some() && !is_changing;
@@ -413,11 +413,11 @@ impl Mirror {
         Reading { value: stocks, index: self.exposed, cacheable: false, serving }
     }
 
-    /// The announced entry, if any, for which a lookup that arrives now must wait, because the leader may have answered
-    /// its trades already (lease rule R12). `name` is the stock, or `None` for a list.
+    /// The announced entry, if any, for which a lookup that arrives now must wait, because the leader may have
+    /// acknowledged its trades already (lease rule R12). `name` is the stock, or `None` for a list.
     ///
     /// Ask only once for each lookup, or a stock that is traded all the time would starve it. That is enough: trades
-    /// whose announcements are confirmed later were not answered before the lookup began.
+    /// whose announcements are confirmed later were not acknowledged before the lookup began.
     pub fn entry_to_await(&self, name: Option<StockName>) -> Option<LogPosition> {
         self.announcements.newest_confirmed(name)
     }
@@ -429,7 +429,7 @@ impl Mirror {
             && let Some(entry) = awaited
             && let Some(since) = self.announcements.confirmed_at(entry)
         {
-            // An entry that no quorum stores can stay open for any time. So after a while, its lookups are refused
+            // An entry that no quorum stores can stay open indefinitely. So after a while, its lookups are refused
             // instead, and the frontends ask the leader.
             return if now.since(since) < self.leases.ttl() { Serving::Awaits(entry) } else { Serving::Behind };
         }

@@ -18,7 +18,7 @@ async fn exactly_the_described_methods_exist() {
         for method in ["get", "post", "put", "delete"] {
             let url = format!("{}{}", catalog.url, path.replace("{name}", "GameStart"));
             let request = Caller::new().http().request(method.to_uppercase().parse().unwrap(), url);
-            // The request is invalid, but only an undescribed method is answered with 405.
+            // The request is invalid, but only an undescribed method gets 405.
             let status = send(request).await.unwrap().status();
             assert_eq!(status == 405, !described.contains(&(method, path)), "{method} {path}: {status}");
         }

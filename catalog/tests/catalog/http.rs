@@ -200,7 +200,7 @@ async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() 
 
     let catalog = cluster.catalog(directory.path()).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 99);
-    // A repeated batch is also answered, but only after the silence.
+    // A retried batch also gets a response, but only after the silence.
     let repeat = PublishBatch { previous: 0, through: 2, changes: Vec::new() };
     let reply = cluster.leader.send(&repeat).await.unwrap();
     assert_eq!((reply.applied, reply.exposed), (2, 2));
@@ -386,7 +386,7 @@ async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_le
         assert_eq!(error["outcome"], "unknown", "{error}");
     }
 
-    // These are more answers than the catalog can use up before its deadline.
+    // These are more responses than the catalog can use up before its deadline.
     let lost = ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown);
     leader.answers.lock().extend(vec![Err(lost); 1_000]);
     let stop = async {

@@ -83,9 +83,9 @@ pub(crate) struct FakeLeader {
     pub(crate) confirmed: Mutex<Option<LogPosition>>,
     /// The names in each request with listing changes.
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
-    /// The answers to the next requests with listing changes, which are then not executed.
+    /// The responses to the next requests with listing changes, which are then not executed.
     pub(crate) answers: Mutex<VecDeque<Result<Submitted, ApiError>>>,
-    /// Closes the link instead of answering the next request with listing changes.
+    /// Closes the link instead of responding to the next request with listing changes.
     pub(crate) hangs_up: AtomicBool,
     /// The newest connection of the catalog, and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,

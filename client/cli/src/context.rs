@@ -33,17 +33,16 @@ use crate::{
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// URL of the frontend [default: any that is ready with the operator's bundle, else its public address in the
+    /// Frontend URL [default: with the operator's bundle, any ready frontend; else the public address in the
     /// configuration file, or http://127.0.0.1:8080].
     #[arg(long, global = true)]
     pub url: Option<String>,
-    /// Configuration file of the cluster [default: config/cluster.toml of the checkout, or /etc/bazaar/cluster.toml].
+    /// Cluster configuration file [default: config/cluster.toml in the checkout, or /etc/bazaar/cluster.toml].
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub access: AccessArgs,
-    /// Format of the results on standard output, and of errors on standard error. Progress and notes go to standard error as
-    /// text.
+    /// Format of results (stdout) and errors (stderr). Progress and notes go to stderr as text.
     #[arg(long, global = true, default_value = "table")]
     pub output: Format,
     /// When to colour the output.
@@ -77,11 +76,11 @@ impl Context {
     /// Builds the context from the global flags. `data` is the value of `--data`, if the command controls a local
     /// cluster.
     ///
-    /// This also records which cluster the user has selected, so that commands in advice can name the same one.
+    /// This also records which cluster the user has selected, so that commands in hints can name the same one.
     pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, purpose: Purpose) -> Result<Self> {
         let has_url = args.url.is_some();
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
-        // Advice needs `--config` unless a command without that flag would find the same file.
+        // Hints need `--config` unless a command without that flag would find the same file.
         if args.config.is_some() || resolved(&config) != resolved(&nearest_config(has_url)) {
             hint::name_config(&config);
         }
@@ -184,7 +183,7 @@ impl Context {
     }
 
     /// Fails if the configuration is part of an operator's bundle. The processes of such a cluster run on other
-    /// machines, where this program cannot start or signal them.
+    /// machines, where the CLI cannot start or signal them.
     pub(crate) fn must_be_local(&self) -> Result<()> {
         if self.config.with_file_name(OPERATOR_FILE).exists() {
             let shown = self.config.display();

@@ -1,28 +1,28 @@
-//! `bazaar`, the command-line client: it trades, operates a cluster, and measures it.
+//! `bazaar`, the command-line client: it trades, and operates and benchmarks a cluster.
 //!
-//! The program has no data of its own. It finds the cluster that the user means, sends HTTP requests to its processes,
+//! The CLI has no data of its own. It locates the selected cluster, sends HTTP requests to its processes,
 //! and prints the result as text for people or as JSON for scripts. It can also start a whole cluster on this machine.
 //!
 //! # The parts
 //!
 //! Each of these modules uses only the ones above it:
 //!
-//! - [`system`]: all that differs between Linux and macOS.
-//! - [`location`]: which cluster a command means.
+//! - [`system`]: everything that differs between Linux and macOS.
+//! - [`location`]: which cluster a command targets.
 //! - [`output`]: tables, JSON, charts, errors and exit codes.
 //! - [`api`]: typed requests to the processes of a cluster, through the client library in `client/rust`.
-//! - [`load`]: the clients that make load, with their statistics and tables.
+//! - [`load`]: load generators, with their statistics and tables.
 //! - [`context`]: the global flags, which every command gets.
 //! - [`local_cluster`]: starts, stops and kills the processes of a cluster on this machine.
 //! - [`commands`]: one module per command, grouped as in `bazaar --help`.
-//! - [`cli`]: the command tree, and the call of the chosen command.
+//! - [`cli`]: the command tree and dispatch.
 //!
 //! # Invariants
 //!
 //! - A command, and any command that it suggests, acts on the cluster that the user has selected.
 //! - If the outcome of a trade is unknown, the error says so, and names the idempotency key for a safe retry.
 //! - A token leaves the machine only with TLS, unless the user allows otherwise.
-//! - Results go to standard output. Notes and errors go to standard error, and the exit code tells the kind of failure.
+//! - Results go to stdout. Notes and errors go to stderr, and the exit code tells the kind of failure.
 //!
 //! # An example
 //!
@@ -32,9 +32,9 @@
 //! 2. [`location`] finds `config/cluster.toml`, and [`context::Context`] takes the frontend's address from it.
 //! 3. [`commands::trading::trade::run`] generates an idempotency key, and sends the trade through
 //!    [`api::frontend::Frontend`].
-//! 4. [`output`] prints the order. If the trade has failed, it prints the reason and chooses the exit code.
+//! 4. [`output`] prints the order. If the trade failed, it prints the reason and chooses the exit code.
 //!
-//! Begin reading at [`cli::main`], and follow these steps.
+//! Start reading at [`cli::main`], and follow these steps.
 
 pub mod api;
 pub mod cli;

@@ -1,7 +1,7 @@
-//! Decides which cluster a command means: its configuration file, and the data directory of a local cluster.
+//! Decides which cluster a command targets: its configuration file, and the data directory of a local cluster.
 //!
 //! `--config` and `--data` each imply the other, so that no command combines the configuration of one cluster with the
-//! processes of another. With neither, a command means the cluster of its checkout.
+//! processes of another. With neither, a command targets the cluster of its checkout.
 
 use std::{
     env, fs,
@@ -30,7 +30,7 @@ pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
 }
 
 /// Searches for a configuration file: in the checkout that contains the current directory, then in the checkout that
-/// contains this program, and then in `/etc/bazaar`.
+/// contains this binary, and then in `/etc/bazaar`.
 ///
 /// If the user gave `--url` (`has_url`), the cluster is already named, so parent directories are not searched.
 pub(crate) fn nearest_config(has_url: bool) -> PathBuf {

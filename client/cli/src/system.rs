@@ -1,4 +1,4 @@
-//! All that differs between operating systems. The rest of this program needs only POSIX.
+//! Everything that differs between operating systems. The rest of the CLI needs only POSIX.
 
 use std::{fs, io, os::unix::ffi::OsStrExt, path::Path, thread::sleep, time::Duration};
 
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use rustix::process::{getpgid, test_kill_process};
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
-/// While a process executes a new program, its environment appears empty for a moment. So an empty environment is read
+/// While a process executes a new binary, its environment appears empty for a moment. So an empty environment is read
 /// again, up to this many times in all.
 const ENVIRONMENT_READS_MAX: usize = 20;
 const ENVIRONMENT_PAUSE: Duration = Duration::from_millis(5);
@@ -75,7 +75,7 @@ pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<St
         if let Some(value) = process.environ().iter().find_map(|variable| variable.to_str()?.strip_prefix(&prefix)) {
             return Ok(if getpgid(Some(id)) == Ok(id) { Some(value.to_owned()) } else { None });
         }
-        // Our servers execute their program again after a restore or for a repair, and their environment looks empty
+        // Our servers re-execute their binary after a restore or for a repair, and their environment looks empty
         // for that moment. So read again only for a live server with an empty environment.
         let is_server = process.name().as_bytes().starts_with(b"bazaar-");
         if !is_server || !process.environ().is_empty() || process.status() == ProcessStatus::Zombie {
@@ -86,7 +86,7 @@ pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<St
     Ok(None)
 }
 
-/// Whether a process is in the same Linux namespace as this program. `kind` is the kind of namespace, such as `net` or
+/// Whether a process is in the same Linux namespace as the CLI. `kind` is the kind of namespace, such as `net` or
 /// `pid`. On other systems, this is always true.
 pub(crate) fn shares_namespace(pid: u32, kind: &str) -> bool {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok() == fs::read_link(format!("/proc/self/ns/{kind}")).ok()

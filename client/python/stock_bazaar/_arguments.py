@@ -28,8 +28,8 @@ MONEY_FIELDS = ("price", "limit_price", "total")
 
 
 def encode(value: object, field: str = "") -> str:
-    """The module json cannot write a Decimal, and a float would round large totals."""
-    # Money is a string after a program has stored it as JSON.
+    """The json module cannot write a Decimal, and a float would round large totals."""
+    # Money is a string after an application stores it as JSON.
     if field in MONEY_FIELDS and isinstance(value, str):
         if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
             raise ValueError(f'{field}: expected an amount such as "15.99", got {value!r}')
@@ -46,7 +46,7 @@ def encode(value: object, field: str = "") -> str:
 
 
 def new_key() -> str:
-    """Makes a UUIDv7, because the service stores time-ordered keys faster. Python has `uuid7` only since 3.14, so a
+    """Generates a UUIDv7, because the service stores time-ordered keys faster. Python has `uuid7` only since 3.14, so a
     UUIDv4 supplies the variant and the random bits."""
     return str(uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}"))
 

@@ -33,7 +33,7 @@ log = logging.getLogger("stock_bazaar")
 SILENCE_SECONDS_MAX = 15
 CONNECT_SECONDS_MAX = 2
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.05, 1.0
-# A pause looks this often whether the client was closed. Waiting for an event would need a lock, which is not safe with
+# A pause checks this often whether the client was closed. Waiting for an event would need a lock, which is not safe with
 # forks and signal handlers.
 PAUSE_STEP_SECONDS = 0.05
 TEMPORARY_STATUSES = (408, 429, 502, 503, 504)
@@ -59,7 +59,7 @@ class Request:
 
 @dataclass
 class Failure(Exception):
-    """One attempt has failed."""
+    """A failed attempt."""
 
     reason: str
     cure: Literal["time", "another frontend", "nothing"]
@@ -90,9 +90,9 @@ class Session(Generic[Client]):
         for frontend in self.frontends:
             if token is not None and token_over_http is not True and frontend.is_exposed():
                 raise ValueError(f"{frontend.url} would get the token unencrypted; use https, or token_over_http=True")
-        # A token from a file ends with a line end. The HTTP library would reject that, and quote the token.
+        # A token from a file ends with a newline. The HTTP library would reject that, and quote the token.
         if token is not None and not re.fullmatch(r"[!-~]+", token.strip()):
-            raise ValueError("the token is empty, or has characters that no token has")
+            raise ValueError("the token is empty or has invalid characters")
         if not retry_seconds >= 0:
             raise ValueError(f"retry_seconds: expected 0 or more, got {retry_seconds!r}")
         self.preferred: Frontend[Client] = self.frontends[0]
@@ -146,7 +146,7 @@ class Call(Generic[Client]):
         return None if self.deadline == math.inf else max(self.deadline - time.monotonic(), 0)
 
     def begin(self) -> None:
-        """Chooses the frontend. Other calls may have given one up while this call has waited for its slot."""
+        """Chooses the frontend. Other calls may have abandoned one while this call waited for its slot."""
         self.frontend = self.session.preferred
 
     def no_slot_error(self) -> BazaarError:
@@ -244,7 +244,7 @@ class Call(Generic[Client]):
 
     def on_chunk(self, chunk: bytes) -> Iterator[tuple[str, Any]]:
         """Yields the cursors and events of a stream. Any other body is kept for `on_end`."""
-        # The library's timeouts begin anew with each chunk.
+        # The library's timeouts restart with each chunk.
         if time.monotonic() > self.deadline:
             raise Failure("the timeout is over", "time", True)
         self.received += chunk
@@ -294,7 +294,7 @@ class Call(Generic[Client]):
         if not untried and failure.headers.get("retry-after", "").isdigit():
             pause += int(failure.headers["retry-after"])
         then = time.monotonic() + pause
-        # Also if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
+        # Even if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
         if failure.cure != "nothing":
             self.session.preferred = in_turn[0]
         if (
@@ -312,7 +312,7 @@ class Call(Generic[Client]):
     def _error(self, failure: Failure) -> BazaarError:
         key, error, info = self.request.key, failure.error, ResponseInfo(self.id, failure.headers)
         reason = f"{self.frontend.url}: {failure.reason}"
-        # A reused key is a mistake of the caller, whose other request may well have succeeded.
+        # A reused key is a bug in the caller, whose other request may well have succeeded.
         if key is None or (error and error["kind"] == "key_reused"):
             return BazaarError(reason, info, error)
         if error and error.get("outcome") == "not_applied" and failure.cure == "nothing":

@@ -1,4 +1,4 @@
-"""Connections to the frontends, by the same rules as those of the command `bazaar`."""
+"""Connections to the frontends, by the same rules as the `bazaar` CLI."""
 
 import asyncio
 import ipaddress
@@ -17,7 +17,7 @@ Client = TypeVar("Client", httpx.Client, httpx.AsyncClient)
 
 
 class Slots:
-    """Limits the calls in flight. Each has a connection, so without a limit they could use up the program's files.
+    """Limits the calls in flight. Each has a connection, so without a limit they could exhaust file descriptors.
 
     Each process and each event loop has its own slots. A forked process would otherwise wait for its parent's calls.
     """
@@ -48,7 +48,7 @@ class Slots:
 class Frontend(Generic[Client]):
     """Lends each request a connection of its own, so calls never wait for open streams.
 
-    A connection is a client of httpx. Making one is cheap, because the certificates are loaded only once, here.
+    A connection is an httpx client. Creating one is cheap, because the certificates are loaded only once, here.
     """
 
     def __init__(self, url: str, ca: str | None, kind: type[Client]):

@@ -12,12 +12,12 @@ from .response import with_info
 
 
 class AsyncBazaar:
-    """A client of the frontends at `urls`. Make one and share it, because making it loads certificates.
+    """A client of the frontends at `urls`. Create one and share it, because creating it loads certificates.
 
     `Bazaar` blocks. Threads, forked processes and process pools can share it. `AsyncBazaar` has the same methods for
     asyncio, and tasks can share it.
 
-    `ca` is the path of `ca.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
+    `ca` is the path of `ca.pem`, for TLS. A call tries each frontend and keeps retrying for `retry_seconds`.
     The token goes to other machines only with TLS, unless you set `token_over_http`.
 
     At most 64 calls are in flight. Further calls wait, and only their `timeout` ends that wait. Streams
@@ -25,13 +25,13 @@ class AsyncBazaar:
 
     These arguments mean the same in all methods:
 
-    - `key`: a change happens at most once for it. Pass a key that you have saved if your program may repeat the call,
+    - `key`: a change happens at most once for it. Pass a key that you have saved if you may retry the call,
       for example after a crash. `AsyncBazaar` requires it, because a cancelled task cannot return a key. `Bazaar` makes
       one for each call that has none. If `KeyboardInterrupt` ends that call, its `__cause__` has the `key`.
-    - `timeout`: the seconds for all attempts together, in place of `retry_seconds`. A list has them for each page.
+    - `timeout`: total seconds for all attempts, instead of `retry_seconds`. For a list, it applies per page.
       If a response stalls halfway, the call can take up to twice as long.
     - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
-    - `after`: a list begins after the item with this number, id or name, and goes on through all pages.
+    - `after`: a list starts after the item with this number, id or name, and continues through all pages.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class AsyncBazaar:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the iteration of all streams, also in other threads or tasks. Later calls raise `BazaarError`.
+        """Ends all streams, including those in other threads or tasks. Later calls raise `BazaarError`.
 
-        A call in flight still gets the response that it is waiting for, but does not retry. This does not wait for it.
+        A call in flight still gets its pending response, but does not retry. This does not wait for it.
         """
         await self._transport.close()
 
@@ -108,7 +108,7 @@ class AsyncBazaar:
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> types.StockChange:
-        """Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`."""
+        """Lists, counts, reprices or closes a stock. Needs a token with the `manage` scope."""
         if "key" in body and key is NEW_KEY:
             key = cast(str, body["key"])
         return cast(types.StockChange, await self._post("/admin/stocks", body, key, timeout, cluster_id))
@@ -133,7 +133,7 @@ class AsyncBazaar:
     async def create_orders(
         self, body: types.TradeBatchBody, *, cluster_id: str | None = None, timeout: float | None = None
     ) -> list[types.BatchResult]:
-        """Each trade has its own key and its own result. That of a failed one has the field `error`."""
+        """Each trade has its own key and its own result. A failed trade's result has an `error` field."""
         keys = [checked_key(order.get("key")) for order in body["orders"]]
         if not keys:
             return []
@@ -148,7 +148,7 @@ class AsyncBazaar:
         )
 
     async def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
-        """What has become of any change. The `type` of the result says which form it has.
+        """The outcome of any change. The `type` of the result says which form it has.
 
         After the error `key_not_found`, a request in flight can still happen.
         """
@@ -196,7 +196,7 @@ class AsyncBazaar:
     async def create_basket(
         self, body: types.BasketBody, *, key: str, timeout: float | None = None
     ) -> types.Basket:
-        """Trades all lines or none, or holds them. A repeated call returns the basket as it is now."""
+        """Trades all lines or none, or holds them. A retry returns the basket as it is now."""
         return cast(types.Basket, await self._post("/baskets", body, key, timeout))
 
     async def get_basket(self, id: int, *, timeout: float | None = None) -> types.Basket:
@@ -211,7 +211,7 @@ class AsyncBazaar:
         page_size: int = 100,
         timeout: float | None = None,
     ) -> AsyncIterator[types.Basket]:
-        """The open holds. `made_by` is the name of a token, and needs the scope `admin`."""
+        """The open holds. `made_by` is the name of a token, and needs the `admin` scope."""
         return self._items(
             "/baskets", None, timeout, account=account_filter(account), token=made_by, after=after, limit=page_size
         )
@@ -223,7 +223,7 @@ class AsyncBazaar:
         return cast(types.Basket, await self._post(f"/baskets/{id:d}/confirm", body, key, timeout))
 
     async def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
-        """Safe to repeat without a key, because a hold ends only once."""
+        """Safe to retry without a key, because a hold ends only once."""
         return cast(types.Basket, await self._post(f"/baskets/{id:d}/cancel", {}, key, timeout))
 
     async def change_basket(
@@ -234,7 +234,7 @@ class AsyncBazaar:
     async def return_basket(
         self, id: int, body: types.BasketReturnBody = {}, *, key: str, timeout: float | None = None
     ) -> types.BasketReturn:
-        """The `total` of the result is negative. A repeated call returns it again, so give the refund a key too."""
+        """The `total` of the result is negative. A retry returns it again, so give the refund a key too."""
         return cast(types.BasketReturn, await self._post(f"/baskets/{id:d}/returns", body, key, timeout))
 
     def list_positions(
@@ -267,7 +267,7 @@ class AsyncBazaar:
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> AsyncGenerator[tuple[str, types.Event], None]:
-        """Yields each event after a cursor once, with its own cursor. Save that to continue later.
+        """Yields each event after a cursor once, with its own cursor. Save that to resume later.
 
         "0" is the beginning, and "now" is the moment at which you start to iterate. Once the stream has connected, it
         waits through any outage. It raises `BazaarError` after `timeout`, and `FeedReset` if the cluster was restored.
@@ -285,11 +285,11 @@ class AsyncBazaar:
         return cast(types.Leader, await self._data(Request("/leader", timeout=timeout)))
 
     async def get_readiness(self, *, timeout: float | None = None) -> None:
-        """Returns as soon as a frontend takes trades."""
+        """Returns as soon as a frontend accepts trades."""
         await self._transport.send(Request("/readyz", {"trading": "true"}, timeout=timeout, accept="text/plain"))
 
     async def get_liveness(self, *, timeout: float | None = None) -> None:
-        """Returns as soon as a frontend runs."""
+        """Returns as soon as a frontend is up."""
         await self._transport.send(Request("/livez", timeout=timeout, accept="text/plain"))
 
     async def get_description(self, *, timeout: float | None = None) -> dict[str, Any]:

@@ -7,10 +7,10 @@ from .types import ApiError, ErrorKind
 
 
 class BazaarError(Exception):
-    """A request has failed. `error` is the last error that the service sent, if any.
+    """A request failed. `error` is the last error that the service sent, if any.
 
-    Unless this is one of the subclasses, this call has changed nothing; an earlier one with the same key may have.
-    Correct the request, and keep its key.
+    Unless this is one of the subclasses, this call changed nothing; an earlier one with the same key may have.
+    Fix the request and keep its key.
     """
 
     def __init__(self, reason: str, info: ResponseInfo, error: ApiError | None = None):

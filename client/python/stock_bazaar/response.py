@@ -1,4 +1,4 @@
-"""What the headers of a response say about its result."""
+"""Metadata from the response headers."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -14,17 +14,17 @@ class ResponseInfo:
 
     @property
     def replayed(self) -> bool:
-        """Whether an earlier request with this key has decided the outcome. That can be an attempt of the same call."""
+        """Whether an earlier request with this key decided the outcome. That can be an attempt of the same call."""
         return self.headers.get("idempotency-replayed") == "true"
 
     @property
     def cluster_id(self) -> str | None:
-        """Save it with order numbers and versions, and send it back with them. A restored cluster uses them again."""
+        """Save it with order numbers and versions, and send it back with them. A restored cluster reuses them."""
         return self.headers.get("x-cluster-id")
 
     @property
     def etag(self) -> str | None:
-        """Of a stock, for `if_match` and `if_none_match`."""
+        """The stock's ETag, for `if_match` and `if_none_match`."""
         return self.headers.get("etag")
 
 
@@ -41,7 +41,7 @@ def with_info(data: Any, info: ResponseInfo) -> Any:
 
 
 def response_info(result: Mapping[str, object]) -> ResponseInfo:
-    """Describes the response that has brought this result, or this item of a list."""
+    """Describes the response that returned this result or list item."""
     if not isinstance(result, _Result):
         raise TypeError("expected a result of a call, not a copy or a part of one")
     return result.info

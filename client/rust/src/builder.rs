@@ -1,4 +1,4 @@
-//! Sets up a client: its frontends, its token, and whom it trusts.
+//! Client configuration: frontends, token and trusted CAs.
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,18 +17,18 @@ use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::client::{ATTEMPTS_AT_ONCE_MAX, Bazaar};
 
-/// The time limit for opening a connection, including TLS.
+/// The connect timeout, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unused connection is kept. This is well below the idle timeout of the frontends, so that no request uses
 /// a connection that the frontend is just closing.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A setting of the client is invalid. The message says which.
+/// A client setting is invalid. The message says which.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SetupError(String);
 
-/// The settings of a client. Begin with [`Bazaar::builder`].
+/// Client settings. Start with [`Bazaar::builder`].
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Builder {
@@ -39,7 +39,7 @@ pub struct Builder {
 }
 
 impl Bazaar {
-    /// Makes a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects at the
+    /// Creates a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects at the
     /// first call.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Bazaar {
         Self::builder([url]).build()
     }
 
-    /// Begins a client that can use any of these frontends. All must belong to one cluster.
+    /// Returns a builder for a client that can use any of these frontends. All must belong to one cluster.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> anyhow::Result<()> {
@@ -67,12 +67,12 @@ impl Bazaar {
 }
 
 impl Builder {
-    /// Sends this token with every request. Spaces and line ends around it are ignored, so it can come from a file.
+    /// Sends this token with every request. Surrounding whitespace is ignored, so it can come from a file.
     pub fn token(self, token: impl Into<String>) -> Self {
         Self { token: Some(token.into()), ..self }
     }
 
-    /// Trusts only the certificate ca_certificates in this PEM file, in place of those of the operating system. The file is
+    /// Trusts only the CA certificates in this PEM file instead of the system's. The file is
     /// read once, so build a new client after it has changed.
     pub fn ca(self, file: impl Into<PathBuf>) -> Self {
         Self { ca: Some(file.into()), ..self }
@@ -83,12 +83,12 @@ impl Builder {
         Self { token_over_http: true, ..self }
     }
 
-    /// Makes the client.
+    /// Builds the client.
     ///
     /// # Errors
     /// If a URL, the token or the CA is invalid, or if others could read the token.
     pub fn build(self) -> Result<Bazaar, SetupError> {
-        // reqwest would send these in place of the token, and they would appear in the log.
+        // reqwest would send these instead of the token, and they would appear in the log.
         if self.urls.iter().filter_map(|url| Url::parse(url).ok()).any(|url| url.authority().contains('@')) {
             return Err(SetupError("a frontend URL has a user name or a password; use a token".into()));
         }
@@ -98,18 +98,18 @@ impl Builder {
             .tls_backend_preconfigured(self.tls()?)
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-            // A redirect could lead the token to another server.
+            // A redirect could leak the token to another server.
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy();
         if let Some(proxy) = proxy_from_environment() {
             builder = builder.proxy(proxy);
         }
-        let client = builder.build().map_err(|error| SetupError(format!("cannot make an HTTP client: {error}")))?;
+        let client = builder.build().map_err(|error| SetupError(format!("cannot create an HTTP client: {error}")))?;
         let transport = move |method, url| ready(client.request(method, url)).boxed();
         Ok(Bazaar::of(self.bases(), Arc::new(transport), ATTEMPTS_AT_ONCE_MAX))
     }
 
-    /// Makes a client whose requests `transport` begins, for a program that has its own HTTP client. The transport then
+    /// Creates a client whose requests `transport` builds, for an application with its own HTTP client. The transport then
     /// owns TLS, the token and the number of connections, so only the URLs of this builder count.
     #[doc(hidden)]
     pub fn build_with(self, transport: crate::Transport) -> Result<Bazaar, SetupError> {
@@ -129,7 +129,7 @@ impl Builder {
             return Err(SetupError(format!("{url} would get the token unencrypted; use https, or token_over_http")));
         }
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(SetupError("the token is empty, or has characters that no token has".into()));
+            return Err(SetupError("the token is empty or has invalid characters".into()));
         }
         let mut value = HeaderValue::from_str(&format!("Bearer {token}")).expect("visible ASCII is valid in a header");
         value.set_sensitive(true);
@@ -138,9 +138,9 @@ impl Builder {
 
     /// The TLS settings.
     fn tls(&self) -> Result<ClientConfig, SetupError> {
-        let config = ClientConfig::builder_with_provider(cryptography()?)
+        let config = ClientConfig::builder_with_provider(crypto_provider()?)
             .with_safe_default_protocol_versions()
-            .map_err(|why| SetupError(format!("cannot use the default provider of rustls: {why}")))?;
+            .map_err(|why| SetupError(format!("cannot use the default rustls provider: {why}")))?;
         let needs_tls = self.urls.iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "https"));
         let config = match &self.ca {
             Some(file) => config.with_root_certificates(
@@ -149,7 +149,7 @@ impl Builder {
             ),
             None if needs_tls => config
                 .with_platform_verifier()
-                .map_err(|why| SetupError(format!("cannot load the CAs of this system: {why}; name a CA")))?,
+                .map_err(|why| SetupError(format!("cannot load the system's CAs: {why}; specify a CA")))?,
             // A small container may have no CAs, and plain HTTP needs none.
             None => config.with_root_certificates(RootCertStore::empty()),
         };
@@ -164,17 +164,17 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// The provider that the program has installed as the default of rustls, or else that of the feature `ring`.
-fn cryptography() -> Result<Arc<CryptoProvider>, SetupError> {
+/// The application's default rustls provider, or else the one from the `ring` feature.
+fn crypto_provider() -> Result<Arc<CryptoProvider>, SetupError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
     #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
     let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
-    let hint = "call CryptoProvider::install_default of rustls first, or turn on the feature 'ring' of stock-bazaar";
-    provider.ok_or_else(|| SetupError(format!("this program has no cryptography for TLS; {hint}")))
+    let hint = "call rustls's CryptoProvider::install_default first, or enable stock-bazaar's 'ring' feature";
+    provider.ok_or_else(|| SetupError(format!("no TLS crypto provider is installed; {hint}")))
 }
 
-/// Fails unless there is a URL, and each can be continued with the path of an operation.
+/// Fails unless there is a URL, and each is a valid base for an operation's path.
 fn check_urls(urls: &[String]) -> Result<(), SetupError> {
     let is_base = |url: Url| {
         matches!(url.scheme(), "http" | "https") && url.has_host() && url.query().or(url.fragment()).is_none()

@@ -1,6 +1,6 @@
-//! The client's state, and the attempts of a call: which frontend gets one, how long it waits, and what is repeated.
+//! Client state and the retry loop: which frontend gets an attempt, how long it waits, and what is retried.
 //!
-//! For example, a frontend dies before it answers a trade. The client notes the failure. If it knows other frontends,
+//! For example, a frontend dies before it responds to a trade. The client notes the failure. If it knows other frontends,
 //! the next attempt probes them and goes to one that is ready. That attempt has the same key, so it gets the first
 //! attempt's order if there was one.
 
@@ -36,16 +36,16 @@ const RETRY_DEFAULT: Duration = Duration::from_secs(30);
 /// has died. It doubles with every attempt that times out, so that a large batch also crosses a slow network.
 const CHANGE_TIMEOUT_FIRST: Duration = Duration::from_secs(15);
 /// A client makes at most this many attempts at once, and others wait. Each needs a connection, so without a limit an
-/// outage would use up the files of the whole program. Open feeds do not count.
+/// outage would exhaust the process's file descriptors. Open feeds do not count.
 pub(crate) const ATTEMPTS_AT_ONCE_MAX: usize = 64;
-/// The timeout of a probe that asks whether a frontend is ready. It must allow for three round trips, which a
+/// The timeout of a readiness probe. It must allow for three round trips, which a
 /// new TLS connection and one request take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Begins a request to a URL, with the credentials of the client.
+/// Builds a request to a URL, with the client's credentials.
 pub type Transport = Arc<dyn Fn(Method, String) -> BoxFuture<'static, RequestBuilder> + Send + Sync>;
 
-/// Makes a new idempotency key. If your program may repeat the change after a crash, save the key first.
+/// Generates an idempotency key. If you may retry the change after a crash, save the key first.
 ///
 /// The key is a UUIDv7, because the service stores time-ordered keys faster than random ones.
 pub fn new_key() -> IdempotencyKey {
@@ -57,12 +57,12 @@ pub(crate) fn new_request_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// Whether a lookup was answered from the frontend's cache, according to the response header `X-Cache`.
+/// Whether a lookup was served from the frontend's cache, according to the `X-Cache` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum CacheUse {
-    /// Answered from the frontend's cache.
+    /// Served from the frontend's cache.
     Hit,
     /// Fetched from the catalog, and cached.
     Miss,
@@ -76,15 +76,15 @@ pub enum CacheUse {
 pub struct Reply<T> {
     /// The body of the response.
     pub data: T,
-    /// Whether the request was a repetition: an earlier request with the same key has already made this change.
+    /// Whether the request was a retry: an earlier request with the same key already made this change.
     pub replayed: bool,
-    /// The cluster that answered. Save it with an order number or a version; see [`Bazaar::of_cluster`].
+    /// The cluster that responded. Save it with an order number or a version; see [`Bazaar::of_cluster`].
     pub cluster_id: Option<String>,
     /// For a lookup: identifies this version of the stock.
     pub etag: Option<String>,
-    /// For a lookup: how the frontend has used its cache.
+    /// For a lookup: how the frontend used its cache.
     pub cache: Option<CacheUse>,
-    /// For a lookup: whether the values may be outdated; see [`Bazaar::accept_stale`].
+    /// For a lookup: whether the values may be stale; see [`Bazaar::accept_stale`].
     pub stale: bool,
 }
 
@@ -149,7 +149,7 @@ impl fmt::Debug for Bazaar {
 }
 
 impl Bazaar {
-    /// Makes a client with the default options. `urls` must not be empty.
+    /// Creates a client with the default options. `urls` must not be empty.
     pub(crate) fn of(urls: Vec<String>, transport: Transport, attempts_at_once: usize) -> Self {
         let frontends = Frontends {
             urls,
@@ -169,21 +169,21 @@ impl Bazaar {
     }
 
     /// Returns a clone whose calls start new attempts for this long. With zero, each call makes one attempt. An attempt
-    /// that has begun is not cut short; see [the time limits](crate#time-limits).
+    /// in flight is not cut short; see [the time limits](crate#time-limits).
     #[must_use]
     pub fn retry_for(&self, retry: Duration) -> Self {
         Self { retry, ..self.clone() }
     }
 
     /// Returns a clone that names the cluster from which you have an order number or a version, as in
-    /// [`Reply::cluster_id`]. If another cluster answers, for example after a restore, order reads and returns fail,
+    /// [`Reply::cluster_id`]. If another cluster responds, for example after a restore, order reads and returns fail,
     /// because the same number may mean another order there.
     #[must_use]
     pub fn of_cluster(&self, cluster_id: Option<&str>) -> Self {
         Self { cluster: cluster_id.map(Into::into), ..self.clone() }
     }
 
-    /// Returns a clone whose reads of stocks accept outdated values, and so also work while the catalog is down.
+    /// Returns a clone whose reads of stocks accept stale values, and so also work while the catalog is down.
     #[must_use]
     pub fn accept_stale(&self) -> Self {
         Self { accepts_stale: true, ..self.clone() }
@@ -204,7 +204,7 @@ impl Bazaar {
         &self.frontends.urls
     }
 
-    /// Returns the URL of the frontend that will get the next request. Every call does this by itself.
+    /// Returns the URL of the frontend that will get the next request. Every call does this automatically.
     ///
     /// If the client knows several frontends, it probes all of them at the start and after a failure, and takes the
     /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
@@ -219,7 +219,7 @@ impl Bazaar {
                 probes.push(async move { (index, self.probe(url).await) });
             }
             while let Some((index, response)) = probes.next().await {
-                // A frontend that answers with an API error runs, but is not ready. Use it unless a ready one answers.
+                // A frontend that returns an API error is up but not ready. Use it unless a ready one responds.
                 if matches!(response, Ok(()) | Err(Failure::Api(_))) {
                     current.store(index, Ordering::Relaxed);
                 }
@@ -265,7 +265,7 @@ impl Bazaar {
             let result = attempt(request.header(headers::REQUEST_ID, request_id)).await;
             match &result {
                 Err(failure) if failure.is_retryable() => tracing::warn!(request_id, "{url}{path}: {failure}"),
-                // Waiting does not cure an expired certificate or a broken proxy, but another frontend may work.
+                // Waiting does not fix an expired certificate or a broken proxy, but another frontend may work.
                 Err(Failure::Untrusted(_) | Failure::Foreign { .. }) => {}
                 _ => guard.0 = None,
             }
@@ -303,7 +303,7 @@ impl Bazaar {
         self.post(path, key, &[(headers::IDEMPOTENCY_KEY, key.as_str())], body).await
     }
 
-    /// Posts a change with these headers. They or the body must make it safe to repeat. `key` is for the error.
+    /// Posts a change with these headers. They or the body must make it safe to retry. `key` is for the error.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,

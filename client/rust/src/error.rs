@@ -1,4 +1,4 @@
-//! Why a request has failed, and what that means for a change.
+//! Why a request failed, and what that means for a change.
 
 use std::fmt;
 
@@ -9,14 +9,14 @@ use bazaar_protocol::{
 use bazaar_shop::IdempotencyKey;
 use rustls::AlertDescription;
 
-/// How a call has failed. A read always fails with [`Self::Failed`].
+/// How a call failed. A read always fails with [`Self::Failed`].
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The change has not happened, and never will under this key. To try again, use a new key.
     #[error("{0}")]
     Rejected(ApiError),
-    /// The change may have happened, or still may. Repeat the call with the same key until it has another result.
+    /// The change may have happened, or still may. Retry with the same key until it has another result.
     #[error("outcome unknown: {last}; retry safely with the key '{key}'")]
     #[non_exhaustive]
     UnknownOutcome {
@@ -26,12 +26,12 @@ pub enum Error {
         #[source]
         last: Box<FailedRequest>,
     },
-    /// This call has changed nothing, for example because the token or the request is invalid. That says nothing about
-    /// earlier calls with the same key. Correct the cause, and keep the key, unless it was reused.
+    /// This call changed nothing, for example because the token or the request is invalid. That says nothing about
+    /// earlier calls with the same key. Fix the cause and keep the key, unless it was reused.
     #[error(transparent)]
     Failed(Box<FailedRequest>),
     /// The cursor of a feed belongs to another cluster, for example after a restore. Discard what you have derived from
-    /// the feed. If you go on reading, it begins again with its first item.
+    /// the feed. If you keep reading, it restarts from its first item.
     #[error("{0}")]
     FeedReset(String),
 }
@@ -51,7 +51,7 @@ impl Error {
         }
     }
 
-    /// The kind of the error, if a frontend has answered the last attempt.
+    /// The error kind, if a frontend responded to the last attempt.
     pub fn kind(&self) -> Option<ErrorKind> {
         match self {
             Self::Rejected(error) => Some(error.kind),
@@ -78,15 +78,15 @@ impl From<Error> for Failure {
     }
 }
 
-/// An attempt that has failed.
+/// A failed attempt.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct FailedRequest {
     /// Where it was sent.
     pub url: String,
-    /// The header `X-Request-Id`, which all attempts of a call share. The logs of the servers have it too.
+    /// The `X-Request-Id` header, which all attempts of a call share. The server logs have it too.
     pub request_id: String,
-    /// Why it has failed.
+    /// Why it failed.
     pub failure: Failure,
 }
 
@@ -122,10 +122,10 @@ pub enum Failure {
     /// The connection broke, or the response is not valid.
     #[error("{0}")]
     Broken(String),
-    /// A bazaar process answered with an error.
+    /// A bazaar process responded with an error.
     #[error("{}", api_text(.0))]
     Api(ApiError),
-    /// Something else answered, such as a proxy, or a stream has invalid content.
+    /// Something else responded, such as a proxy, or a stream has invalid content.
     #[error("status {status}: {text}")]
     Foreign {
         /// The HTTP status.
@@ -180,13 +180,13 @@ impl Failure {
         }
     }
 
-    /// The kind of the error, if a bazaar process answered.
+    /// The error kind, if a bazaar process responded.
     pub fn kind(&self) -> Option<ErrorKind> {
         if let Self::Api(error) = self { Some(error.kind) } else { None }
     }
 
     /// Whether the response says that no attempt with this key has taken effect, and that none will. This does not
-    /// depend on the kind of the error, because a later server can have new ones.
+    /// depend on the kind of the error, because a newer server can have new ones.
     fn is_rejection(&self) -> bool {
         matches!(self, Self::Api(error) if error.outcome == Some(CommitStatus::NotApplied)) && !self.is_retryable()
     }

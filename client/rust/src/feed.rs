@@ -1,4 +1,4 @@
-//! Follows the stream of orders or of events, and continues at its cursor whenever the connection is lost.
+//! Follows the order or event stream, and resumes at its cursor whenever the connection is lost.
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
@@ -23,11 +23,11 @@ const WAIT_FIRST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// Where a feed begins.
+/// Where a feed starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Start {
-    /// With the first item that the cluster has ever had.
+    /// With the cluster's very first item.
     #[default]
     Beginning,
     /// With the first item after the call that opens the feed. All earlier ones are skipped.
@@ -63,7 +63,7 @@ type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 /// ```
 pub struct Feed<T> {
     cursor: Cursor,
-    /// The stream keeps the step that is under way, so a dropped call of [`Self::next`] loses nothing.
+    /// The stream keeps the step in progress, so a dropped call of [`Self::next`] loses nothing.
     steps: BoxStream<'static, (Cursor, Step<T>)>,
     on_disconnect: OnDisconnect,
 }
@@ -86,7 +86,7 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
         };
         let bazaar = bazaar.for_feed();
         let (connection, cursor) = Connection::open(&bazaar, &path, after.as_ref()).await?;
-        // From now on, the reader repeats attempts itself, and without an end.
+        // From now on, the reader does its own retries, forever.
         let bazaar = bazaar.retry_for(Duration::ZERO);
         let reader =
             Reader { bazaar, path, cursor: cursor.clone(), connection: Some(connection), wait: Duration::ZERO };
@@ -119,8 +119,8 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
         &self.cursor
     }
 
-    /// Calls `report` in place of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
-    /// the least wait before the next attempt.
+    /// Calls `report` instead of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
+    /// the minimum wait before the next attempt.
     pub fn on_disconnect(&mut self, report: impl FnMut(&Cursor, &Failure, Duration) + Send + 'static) {
         self.on_disconnect = Box::new(report);
     }
@@ -192,7 +192,7 @@ impl Reader {
         })
     }
 
-    /// Gives up the connection, and returns the wait before the next one.
+    /// Drops the connection and returns the wait before the next one.
     fn disconnect(&mut self) -> Duration {
         self.connection = None;
         self.bazaar.choose_again();
@@ -256,7 +256,7 @@ impl Connection {
             }
             let chunk = timeout(SILENCE_MAX, self.response.chunk()).await.map_err(|_| Failure::Timeout)??;
             let chunk = chunk.ok_or_else(|| Failure::Broken("closed by the server".into()))?;
-            // A message without a cursor is not an item. A later server may send such messages.
+            // A message without a cursor is not an item. A newer server may send such messages.
             self.received.extend(self.parser.take(&chunk)?.into_iter().filter(|message| message.id.is_some()));
         }
     }

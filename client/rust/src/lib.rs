@@ -1,13 +1,13 @@
 //! A client for the stock bazaar's HTTP API, on tokio and reqwest.
 //!
-//! Make one [`Bazaar`] and clone it into your tasks. It has one method for each operation of the API. A call goes to a
-//! frontend that is ready, and retries through a failover or the loss of a frontend. The bodies of requests and
-//! responses are in [`types`].
+//! Create one [`Bazaar`] and clone it into your tasks. It has one method for each operation of the API. A call goes to a
+//! frontend that is ready, and retries through a failover or the loss of a frontend. Request and response
+//! bodies are in [`types`].
 //!
 //! # Changes and their keys
 //!
-//! Every change takes an idempotency key, and happens at most once for that key. So you may repeat a call, run it in
-//! two processes, or drop its future. Derive the key from something that you have saved, such as the id of a cart, or
+//! Every change takes an idempotency key, and happens at most once for that key. So you may retry a call, run it in
+//! two processes, or drop its future. Derive the key from something that you have saved, such as a cart id, or
 //! save the result of [`new_key`] before the call.
 //!
 //! ```
@@ -46,12 +46,12 @@
 //!
 //! # Features
 //!
-//! TLS uses the provider that your program has installed as the default of rustls. If there is none, it uses `ring`. To
-//! do without that crate, turn off the default feature `ring`, and install a provider before you make a client.
+//! TLS uses the default rustls provider that your application installed. If there is none, it uses `ring`. To
+//! drop that dependency, disable the default `ring` feature and install a provider before you create a client.
 
-// Begin reading at `operations.rs`, which says what each method sends. `client.rs` chooses the frontend and repeats
-// attempts, `retry.rs` decides when, and `http.rs` makes one attempt. `pages.rs` reads lists, and `feed.rs` follows streams.
-// What is hidden from the documentation is only for the command `bazaar`, and changes without notice.
+// Start reading at `operations.rs`, which says what each method sends. `client.rs` chooses the frontend and
+// retries, `retry.rs` decides when, and `http.rs` makes one attempt. `pages.rs` reads lists, and `feed.rs` follows streams.
+// Items hidden from the documentation are only for the `bazaar` CLI and may change without notice.
 
 mod builder;
 mod client;

@@ -39,12 +39,12 @@ impl Bazaar {
         Ok(self.call(Method::GET, &self.stock_path(name), &new_request_id(), attempt).await?)
     }
 
-    /// Reads all stocks in one response, which shows them at one moment.
+    /// Reads all stocks in one response, as a consistent snapshot.
     pub async fn get_stocks(&self) -> Result<Reply<Vec<Stock>>, Error> {
         self.get(&with_query("/stocks", [self.consistency()])).await
     }
 
-    /// Lists the stocks whose names begin with `prefix` and follow `after`, by name. Each page shows its own moment.
+    /// Lists the stocks whose names start with `prefix` and follow `after`, by name. Each page is its own snapshot.
     pub fn list_stocks(&self, prefix: &str, after: Option<StockName>) -> Pages<Stock, StockName> {
         let path = with_query("/stocks", [parameter("prefix", Some(prefix)), self.consistency()]);
         Pages::new(self, path, "after", after, |response| {
@@ -52,7 +52,7 @@ impl Bazaar {
         })
     }
 
-    /// Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`. If the cluster has no tokens,
+    /// Lists, counts, reprices or closes a stock. Needs a token with the `manage` scope. If the cluster has no tokens,
     /// use a client with the URL of the catalog.
     pub async fn change_stock(
         &self,
@@ -67,7 +67,7 @@ impl Bazaar {
         with_query(&format!("/stocks/{}", url_encoded(name.as_str())), [self.consistency()])
     }
 
-    /// The query parameter that accepts outdated values, if this client does.
+    /// The query parameter that accepts stale values, if this client does.
     fn consistency(&self) -> Option<String> {
         parameter("consistency", self.accepts_stale.then_some("stale"))
     }
@@ -91,7 +91,7 @@ impl Bazaar {
     }
 
     /// Sends up to 8,192 trades, and returns their results in the same order. Each trade has its own key, and fails on
-    /// its own. If the outcome of the call is unknown, the error names the first key; repeat the whole batch then.
+    /// its own. If the outcome of the call is unknown, the error names the first key; then retry the whole batch.
     pub async fn create_orders(&self, batch: &TradeBatchBody) -> Result<Vec<BatchResult>, Error> {
         let Some(first) = batch.orders.first() else { return Ok(Vec::new()) };
         Ok(self.post("/orders/batch", &first.key, &[], batch).await?.data)
@@ -102,7 +102,7 @@ impl Bazaar {
         self.get(&format!("/orders/{number}")).await
     }
 
-    /// Reads what has become of the change with this key. After the error `key_not_found`, a request that is in flight
+    /// Reads the outcome of the change with this key. After the error `key_not_found`, a request that is in flight
     /// can still happen.
     pub async fn get_order_by_key(&self, key: &IdempotencyKey) -> Result<Reply<KeyResult>, Error> {
         // URL parsers remove the path segments `.` and `..`, so these two keys are sent in quotes. The frontend accepts
@@ -146,7 +146,7 @@ impl Bazaar {
 
 /// Baskets and accounts.
 impl Bazaar {
-    /// Trades all lines or none, or holds them. A repeated call returns the basket as it is now, so look at its `state`.
+    /// Trades all lines or none, or holds them. A retry returns the basket as it is now, so look at its `state`.
     ///
     /// ```
     /// use stock_bazaar::types::{BasketBody, BasketState, ConfirmBody, LineBody, Quantity, Side};
@@ -183,8 +183,8 @@ impl Bazaar {
         })
     }
 
-    /// Buys what a hold has reserved. Pass the total of the goods that the customer has paid for, and use another key
-    /// than the one that made the basket.
+    /// Buys what a hold has reserved. Pass the total of the goods that the customer has paid for, and a different key
+    /// from the one that created the basket.
     pub async fn confirm_basket(
         &self,
         key: &IdempotencyKey,
@@ -194,12 +194,12 @@ impl Bazaar {
         self.change(&format!("/baskets/{id}/confirm"), key, body).await
     }
 
-    /// Releases what a hold has reserved. A hold ends only once, so a repetition is safe even with a new key.
+    /// Releases what a hold has reserved. A hold ends only once, so a retry is safe even with a new key.
     pub async fn cancel_basket(&self, key: &IdempotencyKey, id: u64) -> Result<Reply<Basket>, Error> {
         self.change(&format!("/baskets/{id}/cancel"), key, &json!({})).await
     }
 
-    /// Gives a hold other lines, a new deadline, or both.
+    /// Changes a hold's lines, deadline, or both.
     pub async fn change_basket(
         &self,
         key: &IdempotencyKey,
@@ -209,7 +209,7 @@ impl Bazaar {
         self.change(&format!("/baskets/{id}/change"), key, body).await
     }
 
-    /// Returns lines of a confirmed basket. The `total` of the result is negative. A repeated call gets it again, so
+    /// Returns lines of a confirmed basket. The `total` of the result is negative. A retry gets it again, so
     /// give the refund a key too.
     pub async fn return_basket(
         &self,
@@ -220,7 +220,7 @@ impl Bazaar {
         self.change(&format!("/baskets/{id}/returns"), key, body).await
     }
 
-    /// Lists what an account owns and holds, by the name of the stock.
+    /// Lists what an account owns and holds, by stock name.
     pub fn list_positions(&self, account: &AccountId, after: Option<StockName>) -> Pages<Position, StockName> {
         Pages::new(self, format!("/accounts/{}", url_encoded(account.as_str())), "after", after, |response| {
             response.json().map(|AccountPage { data, next_after }| (data.positions, next_after))
@@ -257,12 +257,12 @@ impl Bazaar {
         self.get("/leader").await
     }
 
-    /// Returns as soon as a frontend takes trades.
+    /// Returns as soon as a frontend accepts trades.
     pub async fn get_readiness(&self) -> Result<(), Error> {
         self.read("/readyz?trading=true", |_| Ok(())).await
     }
 
-    /// Returns as soon as a frontend runs.
+    /// Returns as soon as a frontend is up.
     pub async fn get_liveness(&self) -> Result<(), Error> {
         self.read("/livez", |_| Ok(())).await
     }

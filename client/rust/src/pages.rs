@@ -1,4 +1,4 @@
-//! Lists, which the API sends in pages.
+//! Paginated lists.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     http::{BufferedResponse, parameter, with_query},
 };
 
-/// Takes a response apart into its items and the cursor of the next page.
+/// Splits a response into its items and the cursor of the next page.
 type Parse<T, C> = fn(&BufferedResponse) -> Result<(Vec<T>, Option<C>), Failure>;
 
 /// A list of items `T` that is read page by page. `C` is its cursor: the number, id or name of an item.

@@ -1,4 +1,4 @@
-//! When to repeat a failed request. [`Bazaar`](crate::Bazaar) does this by itself; call [`retrying`] on a client without
+//! When to retry a failed request. [`Bazaar`](crate::Bazaar) does this automatically; call [`retrying`] on a client without
 //! retries if you need to count the attempts.
 
 use std::{
@@ -28,7 +28,7 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
     if elapsed + wait < budget { Some(wait) } else { None }
 }
 
-/// Adds up to half of `wait` at random, so that clients that have failed together do not return together.
+/// Adds up to half of `wait` as jitter, so that clients that failed together do not retry together.
 pub(crate) fn with_jitter(wait: Duration) -> Duration {
     wait.mul_f64(rand::random_range(1.0..=1.5))
 }

@@ -1,10 +1,10 @@
 //! The values in requests and responses. They are the servers' own types, so both sides agree on every field.
 //!
-//! A value checks its limits when it is made. Parse names, keys and prices from text, as in `"GameStart".parse()?` and
+//! Values are validated on construction. Parse names, keys and prices from text, as in `"GameStart".parse()?` and
 //! `"15.99".parse::<Cents>()?`. Amounts of money are whole cents, and print with two decimals.
 //!
-//! A later version may add fields, so begin a request with `new` or `default`, and then set its fields. A later server may
-//! send new kinds of errors, types of events and states of baskets; they arrive as the variant `Other`.
+//! A later version may add fields, so build a request with `new` or `default`, then set its fields. A newer server may
+//! send new error kinds, event types and basket states; they arrive as the `Other` variant.
 
 pub use bazaar_protocol::{
     ApiError, ClusterNumber as Cursor, CommitStatus, ErrorKind,
@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Token {
-    /// `None` if the request has needed no token.
+    /// `None` if the request needed no token.
     pub name: Option<String>,
     /// Such as `read` and `trade`. If the cluster has no tokens, these are all scopes.
     pub scopes: Vec<String>,
@@ -61,7 +61,7 @@ pub struct OrderFilter {
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketFilter {
     pub account: Option<AccountId>,
-    /// The name of the token that has made the hold. This needs the scope `admin`.
+    /// The name of the token that created the hold. This needs the `admin` scope.
     pub made_by: Option<KeyScope>,
     /// Only baskets with a higher id.
     pub after: Option<u64>,

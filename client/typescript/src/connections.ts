@@ -1,4 +1,4 @@
-// Connections to the frontends, by the same rules as those of the command `bazaar`.
+// Connections to the frontends, by the same rules as the `bazaar` CLI.
 
 import { BlockList, isIP } from "node:net";
 import { Agent, ProxyAgent, type Dispatcher } from "undici";
@@ -8,10 +8,10 @@ const SILENCE_MS_MAX = 15_000;
 const CONNECT_MS_MAX = 2_000;
 const CALLS_IN_FLIGHT_MAX = 64;
 
-/** Limits the calls in flight. Each has a connection, so without a limit they could use up the program's files. */
+/** Limits the calls in flight. Each has a connection, so without a limit they could exhaust file descriptors. */
 export class Slots {
   #free = CALLS_IN_FLIGHT_MAX;
-  /** In the order of their arrival. */
+  /** In arrival order. */
   readonly #waiting = new Set<() => void>();
 
   /** Waits for a free slot. Returns false, and takes none, if the signal aborts first. */
@@ -58,7 +58,7 @@ export class Frontend {
       );
     }
     this.url = parsed.href.replace(/\/+$/, "");
-    // The parser has brought addresses into their usual form.
+    // The parser has normalized addresses.
     this.isExposed = parsed.protocol === "http:" && !/^(localhost|127(\.\d+){3}|\[::1])$/.test(parsed.hostname);
     const connect = { ca, timeout: CONNECT_MS_MAX, autoSelectFamily: true };
     const timeouts = { headersTimeout: SILENCE_MS_MAX, bodyTimeout: SILENCE_MS_MAX };

@@ -2,10 +2,10 @@ import type { ResponseInfo } from "./response.js";
 import type { ApiError, ErrorKind } from "./types.js";
 
 /**
- * A request has failed. `error` is the last error that the service sent, if any. No message contains the token.
+ * A request failed. `error` is the last error that the service sent, if any. No message contains the token.
  *
- * Unless this is one of the subclasses, this call has changed nothing; an earlier one with the same key may have.
- * Correct the request, and keep its key.
+ * Unless this is one of the subclasses, this call changed nothing; an earlier one with the same key may have.
+ * Fix the request and keep its key.
  */
 export class BazaarError extends Error {
   readonly kind?: ErrorKind;

@@ -17,7 +17,7 @@ export function encode(body: object) {
 }
 
 function exact(name: string, value: unknown) {
-  // JSON drops undefined and functions, empties a promise or a map, and has null in place of NaN. Without a field, a
+  // JSON drops undefined and functions, empties a promise or a map, and has null instead of NaN. Without a field, a
   // request can buy, return or overwrite more.
   const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
   if (!["Object", "Array", "String", "Number", "BigInt", "Boolean", "Null", "Undefined"].includes(kind)) {

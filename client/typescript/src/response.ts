@@ -1,12 +1,12 @@
-/** What the headers of a response say about its result. */
+/** Metadata from the response headers. */
 export interface ResponseInfo {
   /** The servers log slow and failed requests with this id. */
   requestId: string;
-  /** Whether an earlier request with this key has decided the outcome. That can be an attempt of the same call. */
+  /** Whether an earlier request with this key decided the outcome. That can be an attempt of the same call. */
   replayed: boolean;
-  /** Save it with order numbers and versions, and send it back with them. A restored cluster uses them again. */
+  /** Save it with order numbers and versions, and send it back with them. A restored cluster reuses them. */
   clusterId?: string;
-  /** Of a stock, for `ifMatch` and `ifNoneMatch`. */
+  /** The stock's ETag, for `ifMatch` and `ifNoneMatch`. */
   etag?: string;
   /** With names in lower case. */
   headers: Record<string, string>;
@@ -16,7 +16,7 @@ export interface ResponseInfo {
 const shared = globalThis as { [name: symbol]: WeakMap<object, ResponseInfo> | undefined };
 const infos = (shared[Symbol.for("stock-bazaar.responses")] ??= new WeakMap());
 
-/** Describes the response that has brought this result, or this item of a list. */
+/** Describes the response that returned this result or list item. */
 export function responseInfo(result: object): ResponseInfo {
   const info = infos.get(result);
   if (!info) throw new TypeError("expected a result of a call, not a copy or a part of one");

@@ -1,4 +1,4 @@
-// Sends requests, and repeats those whose failure time can cure.
+// Sends requests and retries transient failures.
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,7 +13,7 @@ import type { ApiError } from "./types.js";
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 1_000;
 const TEMPORARY_STATUSES = [408, 429, 502, 503, 504];
-/** The codes of errors in the TLS handshake. */
+/** TLS handshake error codes. */
 const UNTRUSTED = /CERT|^UNABLE_TO_|^INVALID_(CA|PURPOSE)|^ERR_SSL_.*(VERSION|PACKET_LENGTH|HANDSHAKE)/;
 const NOT_CONNECTED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
@@ -30,7 +30,7 @@ export interface Request {
   accept?: string;
 }
 
-/** One attempt has failed. */
+/** A failed attempt. */
 class Failure {
   constructor(
     readonly reason: string,
@@ -114,7 +114,7 @@ class Call {
     this.#retryUntil = performance.now() + transport.retryMs;
   }
 
-  /** Chooses the frontend. Other calls may have given one up while this call has waited for its slot. */
+  /** Chooses the frontend. Other calls may have abandoned one while this call waited for its slot. */
   begin() {
     this.#frontend = this.transport.preferred;
   }
@@ -157,7 +157,7 @@ class Call {
     const { frontends, warn } = this.transport;
     const start = frontends.indexOf(this.#frontend) + 1;
     const inTurn = [...frontends.slice(start), ...frontends.slice(0, start)];
-    // Also if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
+    // Even if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
     this.transport.preferred = inTurn[0];
     this.throwIfAborted("no response has arrived");
     const untried = inTurn.find((frontend) => !this.#failures.has(frontend));
@@ -171,7 +171,7 @@ class Call {
     this.#pause = Math.min(2 * this.#pause, PAUSE_MS_MAX);
   }
 
-  /** Aborting does not take a change back, so its caller needs the key. */
+  /** Aborting does not undo a change, so its caller needs the key. */
   throwIfAborted(situation: string) {
     const { signal, key } = this.request;
     if (!signal?.aborted) return;
@@ -182,7 +182,7 @@ class Call {
   #error({ reason, cure, mayHaveHappened, error, headers }: Failure) {
     const { key } = this.request;
     const details = [`${this.#frontend.url}: ${reason}`, infoOf(this.#id, headers), error] as const;
-    // A reused key is a mistake of the caller, whose other request may well have succeeded.
+    // A reused key is a bug in the caller, whose other request may well have succeeded.
     if (!key || error?.kind === "key_reused") return new BazaarError(...details);
     if (error?.outcome === "not_applied" && cure === "nothing") return new Rejected(...details);
     // A refusal says nothing about earlier attempts: a token can be revoked after one that has succeeded.

@@ -1,4 +1,4 @@
-//! Rules about connections that the servers and the client library share: where a token may go, and what a failed
+//! Connection rules shared by the servers and the client library: where a token may be sent, and what a failed
 //! connection says about the request.
 
 use std::{error::Error, net::IpAddr};
@@ -40,7 +40,7 @@ fn rejects_certificate(error: &rustls::Error) -> bool {
             | Alert::CertificateExpired
             | Alert::CertificateUnknown
             | Alert::UnknownCA
-            // The signature does not fit, because another CA of the same name has made it.
+            // The signature does not verify, because it comes from a different CA with the same name.
             | Alert::DecryptError
     )
 }

@@ -1,12 +1,12 @@
-//! Limits how much the holder of a lease can delay trades. This code does no I/O.
+//! Limits how much a lease holder can delay trades. This code does no I/O.
 //!
-//! A trade waits until the catalog and the frontends have acknowledged its change, so the slowest of them would set the
-//! speed of all trades. The granter of a lease therefore adds up the delays of each holder as a *debt*, which shrinks
-//! over time. A holder with too much debt is *suspended*: it gets no lease for a while, so trades stop waiting for it.
-//! This is lease rule R10 in `docs/internals/leases.md`, where TTL also means the duration of a lease.
+//! A trade waits until the catalog and the frontends have acknowledged its change, so the slowest of them would
+//! determine trade latency. The granter of a lease therefore adds up the delays of each holder as a *debt*, which
+//! shrinks over time. A holder with too much debt is *suspended*: it gets no lease for a while, so trades stop waiting
+//! for it. This is lease rule R10 in `docs/internals/leases.md`, where TTL also means the lease duration.
 //!
 //! The leader keeps a budget for the catalog, and the catalog one for each frontend. A budget only refuses leases, so a
-//! wrong decision costs speed and never correctness.
+//! wrong decision affects performance, never correctness.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const BURST_TTL_DIVISOR: u32 = 4;
 /// The shortest suspension, as a multiple of the lease duration.
 const SUSPENSION_TTLS_MIN: u32 = 3;
 /// The extra delay for which a nearby holder is not blamed, because a busy machine lets a healthy process wait about
-/// this long for a core.
+/// this long for a CPU.
 const JITTER: Duration = Duration::from_millis(15);
 /// Under load, a nearby holder may be late by this multiple of the usual delay without being blamed.
 const LOAD_FACTOR: u32 = 3;
@@ -95,7 +95,7 @@ pub struct DelayBudget {
 }
 
 impl DelayBudget {
-    /// Creates the budget of a holder that has caused no delay so far.
+    /// Creates the budget of a holder that caused no delay so far.
     pub fn new(leases: LeaseConfig, now: MonotonicTime) -> Self {
         let (total, recent) = Default::default();
         Self { leases, total, recent, suspension: None, asked_at: now, ticked_at: now, running_since: now }

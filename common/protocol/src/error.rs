@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{ReplicaId, limits::MESSAGE_BYTES_MAX};
 
 bazaar_shop::open_enum! {
-    /// The kind of an error, for programs to compare.
+    /// The machine-readable error kind.
     pub enum ErrorKind {
         InvalidRequest = "invalid_request",
         /// The request has no token, or an unknown or expired one.
@@ -49,7 +49,7 @@ bazaar_shop::open_enum! {
         MembershipConflict = "membership_conflict",
         /// Another membership change is in progress, or the replica has not caught up.
         MembershipBusy = "membership_busy",
-        /// The leader could not transfer its leadership.
+        /// The leader could not transfer leadership.
         TransferFailed = "transfer_failed",
         Overloaded = "overloaded",
         /// The catalog does not respond, or cannot guarantee a current value.
@@ -80,7 +80,7 @@ bazaar_shop::open_enum! {
         /// A stock with open holds cannot be removed.
         StockHeld = "stock_held",
         TooManyHolds = "too_many_holds",
-        /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
+        /// The replicas' disks are nearly full. Reads, retries and ending holds still work.
         NoSpace = "no_space",
         /// The stock takes no buys, sells or new holds until it is opened.
         StockClosed = "stock_closed",
@@ -181,7 +181,7 @@ pub struct ApiError {
     pub code: u16,
     /// What failed, why, and what to do next.
     pub message: String,
-    /// The kind of the error, for programs to compare.
+    /// The machine-readable error kind.
     pub kind: ErrorKind,
     /// For trades: whether the trade may have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -244,7 +244,7 @@ impl ApiError {
         }
     }
 
-    /// The message without its advice to try again, for a caller that gives advice of its own.
+    /// The message without its retry hint, for a caller that adds its own.
     pub fn reason(&self) -> &str {
         let hint = ["; try again", "; retry "].iter().filter_map(|words| self.message.find(words)).min();
         &self.message[..hint.unwrap_or(self.message.len())]
@@ -255,9 +255,9 @@ impl ApiError {
         Self::new(ErrorKind::InvalidRequest, message)
     }
 
-    /// The error for a write that is refused because the disks of the replicas are nearly full.
+    /// The error for a write that is refused because the replicas' disks are nearly full.
     pub fn no_space() -> Self {
-        Self::new(ErrorKind::NoSpace, "the disks of the replicas are nearly full; when they have room, try again")
+        Self::new(ErrorKind::NoSpace, "the replicas' disks are nearly full; when space is available, try again")
     }
 
     /// The error for a request that needs a newer cluster version than the cluster has so far.
@@ -281,11 +281,11 @@ impl ApiError {
     #[must_use]
     pub fn undecided(mut self, attempt: Attempt) -> Self {
         if attempt == Attempt::MaybeRetry {
-            // Put the advice into the message too, because people read only that, and the legacy form has nothing else.
-            // If the outcome was unknown before, the message has such advice already.
+            // Put the hint into the message too, because people read only that, and the legacy form has nothing else.
+            // If the outcome was unknown before, the message already has such a hint.
             let is_temporary = self.kind.retry_after_secs().is_some() || self.kind == ErrorKind::NoSpace;
             if is_temporary && self.outcome != Some(CommitStatus::Unknown) {
-                self.message += " (repeat it only with the same idempotency key)";
+                self.message += " (retry only with the same idempotency key)";
             }
             self.outcome = Some(CommitStatus::Unknown);
         }

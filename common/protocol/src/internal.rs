@@ -36,11 +36,11 @@ use crate::{
 pub trait Protocol: Serialize + DeserializeOwned {
     /// Where the other process accepts such links.
     const PATH: &str;
-    /// The largest frame from the process that has dialed.
+    /// The largest frame from the dialer.
     const UP_BYTES_MAX: usize;
-    /// The messages from the process that has dialed.
+    /// The messages from the dialer.
     type Up: Serialize + DeserializeOwned + Send + 'static;
-    /// The messages to the process that has dialed.
+    /// The messages to the dialer.
     type Down: Serialize + DeserializeOwned + Send + 'static;
 }
 
@@ -102,12 +102,12 @@ pub enum ToReplica {
     Lead,
     /// The frontend is shutting down, so the replica should not report it as lost when its link closes.
     Leave,
-    /// The frontend has chosen this replica as the leader of `term`, after these health checks. The replica only records
-    /// that, so that the account of a failover can show it.
+    /// The frontend has chosen this replica as the leader of `term`, after these health checks. The replica only
+    /// records that, so that the failover timeline can show it.
     Found { term: u64, checks: Vec<HealthCheck> },
 }
 
-/// Something of which all machines must have the same.
+/// Configuration that must be identical on all machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Shared {
     Tokens,
@@ -138,7 +138,7 @@ pub struct StatusReport {
     pub term: u64,
     /// Whether a leader accepts trades, or a follower keeps up with its leader.
     pub ready: bool,
-    /// Whether the replica leads, but no quorum has stored its entries for seconds. It still answers reads, and trades
+    /// Whether the replica leads, but no quorum has stored its entries for seconds. It still serves reads, and trades
     /// wait.
     pub is_stalled: bool,
     /// Whether the replica leads, and refuses new writes because disks are nearly full.
@@ -209,8 +209,8 @@ pub struct PublishReply {
     pub applied: u64,
     /// The log index up to which lookups see the changes. No cache can return an older value.
     pub exposed: u64,
-    /// The checksum of the stocks in the copy. The leader believes the reply only if its own stocks had the same
-    /// checksum at the index `applied` (lease rule R11).
+    /// The checksum of the stocks in the copy. The leader trusts the reply only if its own stocks had the same checksum
+    /// at the index `applied` (lease rule R11).
     pub checksum: StocksChecksum,
     /// Whether the catalog needs an [`InventorySnapshot`] to continue. The batch started at the right log index, but a
     /// change was invalid or did not continue the version in the copy, so the catalog applied nothing.
@@ -292,7 +292,7 @@ pub enum RejoinRequest {
 }
 
 impl RejoinRequest {
-    /// The id of the replica that has sent this request.
+    /// The id of the replica that sent this request.
     pub fn replica(self) -> ReplicaId {
         let (Self::Confirm(id) | Self::Replace(id)) = self;
         id
@@ -306,7 +306,7 @@ pub struct RejoinReply {
     pub cluster_id: String,
 }
 
-/// A lease from the leader, which permits the catalog to answer lookups for a limited time.
+/// A lease from the leader, which permits the catalog to serve lookups for a limited time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseGrant {
     /// How long the lease lasts, counted from when the catalog sent its request.
@@ -410,14 +410,14 @@ impl<T> Reading<T> {
     /// client that accepts an old value.
     pub fn check_has_stocks(&self) -> Result<(), ApiError> {
         if self.index == 0 {
-            // Log index 0 means that the copy is empty. Answering from it would report every stock as not found.
+            // Log index 0 means that the copy is empty. Serving from it would report every stock as not found.
             return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
         }
         Ok(())
     }
 }
 
-/// Whether the catalog answers reads with current values, and if not, why.
+/// Whether the catalog serves reads with current values, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Serving {
     Yes,
@@ -442,18 +442,18 @@ impl Serving {
                 "the catalog has just started and waits until earlier leases have expired",
             ),
             Self::NoLease => {
-                (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be old")
+                (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be stale")
             }
             Self::Behind | Self::Awaits(_) => {
                 (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet")
             }
         };
-        let message = format!("{message}; try again, or add consistency=stale to accept an old value");
+        let message = format!("{message}; try again, or add consistency=stale to accept a stale value");
         Err(ApiError { stale_available: true, ..ApiError::new(kind, message) })
     }
 }
 
-/// The largest number of lookups in one [`FrontendToCatalog::Fetch`].
+/// The maximum number of lookups in one [`FrontendToCatalog::Fetch`].
 pub const FETCHES_MAX: usize = 256;
-/// The largest number of stock names in one [`FrontendToCatalog::Acknowledge`].
+/// The maximum number of stock names in one [`FrontendToCatalog::Acknowledge`].
 pub const PREFETCHES_MAX: usize = 960;

@@ -1,8 +1,8 @@
-//! What the processes of the stock bazaar say to each other and to their clients.
+//! The stock bazaar's wire protocol: internal messages and API types.
 //!
-//! Three kinds of servers and the command `bazaar` must agree on every message. So each message is defined once, here,
-//! and both its sender and its receiver use that definition. The business rules are in `bazaar_shop`, and the code that
-//! moves the bytes is in `bazaar_runtime`.
+//! Three kinds of servers and the CLI must agree on every message. So each message is defined once, here, and both its
+//! sender and its receiver use that definition. The business rules are in `bazaar_shop`, and the code that moves the
+//! bytes is in `bazaar_runtime`.
 //!
 //! # The parts
 //!
@@ -11,11 +11,11 @@
 //! | [`api`] | The JSON bodies of the HTTP interfaces. |
 //! | [`internal`], [`query`] | The binary messages on the links between our servers. |
 //! | [`error`] | The one error type that clients see. |
-//! | [`connection`] | Where a token may go, and what a failed connection means. |
+//! | [`connection`] | Where a token may be sent, and what a failed connection means. |
 //! | [`config`] | The files that operators write. |
 //! | [`status`] | What processes report about themselves, and what that means for the cluster. |
-//! | [`delay_budget`], [`monotonic_time`] | The arithmetic of leases that several servers share. |
-//! | [`limits`], [`text`] | The sizes of requests, and operations as text for people. |
+//! | [`delay_budget`], [`monotonic_time`] | Lease arithmetic shared by several servers. |
+//! | [`limits`], [`text`] | Request size limits and human-readable operations. |
 //!
 //! # Invariants
 //!
@@ -25,9 +25,10 @@
 //!
 //! # The feature `internal`
 //!
-//! This crate and `bazaar_shop` are published only because the client library `stock-bazaar` shows some of their types.
-//! The library turns the feature `internal` off, which leaves out what only our programs need, with its dependencies.
-//! The types that may grow are then `non_exhaustive`. Our programs keep the compiler's check that they handle every field.
+//! This crate and `bazaar_shop` are published only because the client library `stock-bazaar` exposes some of their
+//! types. The library turns the `internal` feature off, which leaves out what only our binaries need, with its
+//! dependencies. The types that may grow are then `non_exhaustive`. Our binaries keep the compiler's exhaustiveness
+//! checks.
 //!
 //! # An example
 //!
@@ -44,7 +45,7 @@
 //!
 //! # Where to begin reading
 //!
-//! Read [`api::TradeBody`] and [`ApiError`] for the view of a client, and [`internal`] for that of the servers.
+//! Read [`api::TradeBody`] and [`ApiError`] for the client side and [`internal`] for the server side.
 
 pub mod api;
 #[cfg(feature = "internal")]

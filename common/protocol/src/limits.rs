@@ -1,12 +1,12 @@
-//! The limits of requests and responses. [`bazaar_shop::limits`] has the limits of single values.
+//! Request and response limits. [`bazaar_shop::limits`] has the limits of single values.
 
 /// The length above which the message of an error is shortened.
 pub const MESSAGE_BYTES_MAX: usize = 1_000;
-/// The largest number of trades in one `POST /orders/batch`, and in one log entry.
+/// The maximum number of trades in one `POST /orders/batch`, and in one log entry.
 pub const BATCH_TRADES_MAX: usize = 8_192;
 /// The maximum number of orders in one page.
 pub const PAGE_ORDERS_MAX: usize = 1_000;
-/// The largest number of orders that all queries in one request to the leader may return together.
+/// The maximum number of orders that all queries in one request to the leader may return together.
 pub const READS_ORDERS_MAX: usize = 1_024;
 /// The number of orders in a page if the request gives no limit.
 pub const PAGE_ORDERS_DEFAULT: usize = 100;

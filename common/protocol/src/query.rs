@@ -1,7 +1,7 @@
-//! Reads of the replicated state. Each kind of query has its own type of output.
+//! Reads of the replicated state. Each kind of query has its own output type.
 //!
 //! Queries of different kinds travel to the leader in one request, so that the leader has to confirm its leadership
-//! only once for all of them. On the way they are a [`Query`], and their outputs a [`QueryResult`]; [`TypedQuery`]
+//! only once for all of them. On the wire they are a [`Query`], and their outputs a [`QueryResult`]; [`TypedQuery`]
 //! converts at both ends.
 
 use std::ops::{Bound, Deref};

@@ -1,5 +1,5 @@
-//! Text that servers send for people to read: operations as the log shows them, and commands that a user can paste.
-//! It also escapes names, accounts and keys for URLs and shells.
+//! Human-readable text that servers send: operations as the log shows them, and commands that a user can paste. It also
+//! escapes names, accounts and keys for URLs and shells.
 
 use std::fmt::Display;
 
@@ -20,7 +20,7 @@ pub fn url_encoded(text: &str) -> impl Display {
 /// The text as one word for a shell, in quotes if it needs them.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@%+,".contains(letter);
-    // A word that begins with `=` needs quotes too, because zsh replaces `=name` with the path of that program.
+    // A word that starts with `=` needs quotes too, because zsh replaces `=name` with the path of that command.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
         return text.to_owned();
     }
@@ -72,7 +72,7 @@ pub fn command_line(listing: &Listing) -> String {
     format!("bazaar {words}{arguments}")
 }
 
-/// Returns the command that makes this change, without the program, and split at the place where more flags can be
+/// Returns the command that makes this change, without the binary name, and split at the place where more flags can be
 /// inserted. The second part is empty or begins with a space.
 pub fn command_parts(listing: &Listing) -> (String, String) {
     let (verb, values, flags) = match listing.change {
@@ -92,7 +92,7 @@ pub fn command_parts(listing: &Listing) -> (String, String) {
         ListingChange::Update(update) => ("set", None, arguments(&update)),
     };
     let words = shell_word(listing.name.as_str()) + &values.unwrap_or_default();
-    // A name that begins with `-` would be taken for a flag, so it goes last, after `--`.
+    // A name that starts with `-` would be taken for a flag, so it goes last, after `--`.
     if listing.name.as_str().starts_with('-') {
         (format!("stocks {verb}"), format!("{flags} -- {words}"))
     } else {

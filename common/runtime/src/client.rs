@@ -1,4 +1,4 @@
-//! Rare calls between processes, as JSON over HTTP. Everything that trades wait for uses a [link](crate::link).
+//! Infrequent calls between processes, as JSON over HTTP. Everything that trades wait for uses a [link](crate::link).
 
 use std::{collections::BTreeMap, error::Error, fmt::Display, sync::Arc, time::Duration};
 
@@ -12,8 +12,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::security::tls::{Connector, Tls};
 
-/// The time limit for opening a connection. TCP and TLS take one round trip each, so even with round trips of 200 ms
-/// there is time to repeat a lost first packet.
+/// The connect timeout. TCP and TLS take one round trip each, so even with round trips of 200 ms there is time to
+/// retransmit a lost first packet.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an unused connection is kept for the next request. This is well below the idle timeout of the servers, so
 /// that no request uses a connection that the server is just closing.
@@ -42,7 +42,7 @@ pub enum CallError {
 /// The token that a user's command sends with its requests, and whether it may be sent unencrypted.
 #[derive(Debug, Clone)]
 pub struct UserToken {
-    /// The value of the header `Authorization`.
+    /// The value of the `Authorization` header.
     pub authorization: HeaderValue,
     /// Whether the user allows the token to be sent to other machines without TLS.
     pub over_http: bool,
@@ -101,17 +101,17 @@ impl Caller {
         &self.client
     }
 
-    /// Begins a `GET`, with the user's token if that may go to this URL.
+    /// Starts a `GET`, with the user's token if that may go to this URL.
     pub fn get(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
         self.request(Method::GET, url.as_ref())
     }
 
-    /// Begins a `POST`, with the user's token if that may go to this URL.
+    /// Starts a `POST`, with the user's token if that may go to this URL.
     pub fn post(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
         self.request(Method::POST, url.as_ref())
     }
 
-    /// Begins a request. The user's token is added only if nobody on the network could read it, or if the user allows
+    /// Starts a request. The user's token is added only if nobody on the network could read it, or if the user allows
     /// that. Commands already refuse unsafe addresses that the user types; this check also covers addresses that a
     /// command learns from a response.
     pub fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
@@ -140,14 +140,14 @@ impl Caller {
     }
 
     /// Sends `body` as JSON in a `POST`, and returns as soon as the headers of a successful response have arrived. Only
-    /// connecting has a time limit, so the caller can read a response of any length.
+    /// connecting has a timeout, so the caller can read a response of any length.
     pub async fn post_for_stream(&self, url: &str, body: &impl Serialize) -> Result<reqwest::Response, CallError> {
         send(self.post(url).json(body)).await
     }
 }
 
 impl Tls {
-    /// An HTTP client for calls between processes, with the certificate of this process.
+    /// An HTTP client for calls between processes, with this process's certificate.
     pub fn caller(&self) -> Caller {
         self.connector().caller()
     }

@@ -1,4 +1,4 @@
-//! A single HTTP connection, for links and for load generators. Both need a connection of their own instead of a pool.
+//! A single HTTP connection, for links and for load generators. Both need a dedicated connection instead of a pool.
 //!
 //! It connects with hyper-util's connector, as reqwest does. That tries all addresses of a name, and does not wait for a
 //! silent IPv6 address before it tries IPv4 (Happy Eyeballs, RFC 8305).
@@ -73,7 +73,7 @@ impl Connection {
         Err(error.into())
     }
 
-    /// Sends a request, which must have the header `Host`, and reads the whole response. There is no time limit.
+    /// Sends a request, which must have the `Host` header, and reads the whole response. There is no timeout.
     pub async fn exchange(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, CallError> {
         let (head, body) = self.send(request).await?.into_parts();
         Ok(Response::from_parts(head, read_body(body, BODY_BYTES_MAX).await?))

@@ -1,7 +1,7 @@
 //! A cache for DNS lookups.
 //!
-//! The system's resolver can take many seconds, for example while its first server is down. Callers have less time. A
-//! lookup therefore continues after its caller gives up, and the next caller finds the answer in the cache.
+//! The system's resolver can take many seconds, for example while its first server is down. Callers time out sooner. A
+//! lookup therefore continues after its caller gives up, and the next caller finds the result in the cache.
 
 use std::{
     collections::BTreeMap,
@@ -119,7 +119,7 @@ async fn resolve(host: String) -> io::Result<Addresses> {
 }
 
 /// Resolves the host name of a request, and then sends the request. A slow first lookup therefore does not count
-/// against the request's timeout. This is for programs that do not retry.
+/// against the request's timeout. This is for callers that do not retry.
 pub async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::Response> {
     let (client, request) = request.build_split();
     let request = request?;

@@ -1,4 +1,4 @@
-//! What every server of the stock bazaar needs, apart from its own job.
+//! The runtime shared by all stock bazaar servers.
 //!
 //! The order replicas, the catalog and the frontends do different work, but they all start, listen, call each other,
 //! report and stop in the same way. This crate has that common code, so that a limit or a security check is written
@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`process`] | Starts and ends a process: arguments, logs, runtime, signals. |
 //! | [`http`] | Serves HTTP, with limits on connections, bodies and time. |
-//! | [`link`] | Keeps lasting connections between processes. Trades, Raft messages and leases travel over them. |
+//! | [`link`] | Keeps persistent connections between processes. Trades, Raft messages and leases travel over them. |
 //! | [`client`], [`connection`], [`dns`] | Open connections, and make the rare calls that need no link. |
 //! | [`security`] | Encrypts connections, and decides who may send which request. |
 //! | [`telemetry`] | Writes logs, metrics, traces and warnings. |
@@ -22,7 +22,7 @@
 //! - A client cannot make a server use unlimited memory, connections or time. Where clients compete for a resource,
 //!   each one gets only a share of it.
 //! - A listener that other machines can reach uses TLS, unless the operator has passed `--insecure`.
-//! - Slow work stays off the threads of the runtime, because those threads must answer heartbeats and renew leases in
+//! - Slow work stays off the runtime threads, because those threads must respond to heartbeats and renew leases in
 //!   time. Even log lines are written by a separate thread.
 //!
 //! # Example: the life of a server
@@ -32,7 +32,7 @@
 //!   load_config      reads the configuration file, and applies the security flags
 //!   bind             opens a port; fails if other machines could reach it without TLS
 //!   openapi::finish  turns the handlers into routes, and adds GET /openapi.json
-//!   serve            answers requests until the token is cancelled, then finishes the open ones
+//!   serve            serves requests until the token is cancelled, then drains those in flight
 //! main_with          flushes the log, and exits with code 0, or 1 after an error
 //! ```
 //!

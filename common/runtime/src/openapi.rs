@@ -42,7 +42,7 @@ pub const SUBMIT_ERRORS: [ErrorKind; 6] = [
     ErrorKind::Upgrading,
     ErrorKind::NoSpace,
 ];
-/// The reasons for which the leader rejects a trade.
+/// The reasons why the leader rejects a trade.
 pub const TRADE_ERRORS: [ErrorKind; 11] = [
     ErrorKind::StockClosed,
     ErrorKind::StockNotFound,
@@ -61,7 +61,7 @@ pub const TRADE_ERRORS: [ErrorKind; 11] = [
 #[derive(IntoParams)]
 #[into_params(names("Idempotency-Key"), parameter_in = Header)]
 pub struct KeyHeader(
-    /// Identifies the request. A request that is repeated with the same key is executed at most once.
+    /// Identifies the request. A request retried with the same key is executed at most once.
     #[param(required = false, pattern = "^[!-~]([ -~]*[!-~])?$", min_length = 1, max_length = 255)]
     pub String,
 );

@@ -1,4 +1,4 @@
-//! The format of records on disk and between processes: a version byte, then postcard.
+//! The record format on disk and on the wire: a version byte, then postcard.
 //!
 //! Postcard stores neither the names of fields nor their number, so a type that gains a field has a new layout. A new
 //! variant at the end of an enum changes no existing record.
@@ -13,7 +13,7 @@ pub const RECORD_VERSION: u8 = 1;
 pub enum DecodeError {
     #[error("corrupt record: no data")]
     Empty,
-    #[error("unsupported record version {found}; a newer program may have written it, so upgrade this one")]
+    #[error("unsupported record version {found}; a newer release may have written it, so upgrade this one")]
     Version { found: u8 },
     #[error("corrupt record: {0}")]
     Corrupt(#[from] postcard::Error),

@@ -27,7 +27,7 @@ impl Digest {
     #[must_use]
     pub fn extended_by_record(&self, record: &[u8]) -> Self {
         // Hash this digest followed by the record. Both are first copied into one buffer, because that is faster than
-        // hashing them in two parts. A record too long for the buffer takes the slower way, with the same result.
+        // hashing them in two parts. A record too long for the buffer takes the slow path, with the same result.
         let mut message = [0; CHAINED_BYTES];
         let length = self.0.len() + record.len();
         if length > message.len() {
@@ -51,7 +51,8 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// A checksum of all stocks, by which the leader verifies the catalog's copy. It finds accidents, not forgeries.
+/// A checksum of all stocks, by which the leader verifies the catalog's copy. It detects accidental corruption, not
+/// tampering.
 ///
 /// It is the sum of one hash for each stock, so a change costs the same however many stocks there are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -69,7 +70,7 @@ impl StocksChecksum {
     }
 }
 
-/// Hashes all fields of a stock. It avoids the trait `Hash`, whose results may differ between machines and between
+/// Hashes all fields of a stock. It avoids the `Hash` trait, whose results may differ between machines and between
 /// versions of Rust.
 fn hash_stock(stock: &Stock) -> u64 {
     let Stock {

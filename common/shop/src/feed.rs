@@ -11,7 +11,7 @@ use crate::{
     values::{AccountId, Reference, Side, StockName, Timestamp},
 };
 
-/// One entry of the feed: an order, or another change of a stock or a hold.
+/// One entry of the feed: an order, or another change to a stock or a hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "nearly all events are orders")]
 pub enum Event {
@@ -33,15 +33,15 @@ crate::values::open_enum::open_enum! {
     }
 }
 
-/// An event about a hold, or about a manager's change of a stock. Such events are stored as records of their own,
-/// whereas the event of an order is the order itself.
+/// An event about a hold, or about a manager's stock change. Such events are stored as records of their own, whereas
+/// the event of an order is the order itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherEvent {
     /// The position of this event in the feed.
     pub progress: Progress,
     pub kind: EventType,
     pub time: Timestamp,
-    /// The name of the token that has sent the request.
+    /// The name of the token that sent the request.
     pub token: Option<String>,
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,

@@ -37,7 +37,7 @@ pub struct Stock {
     pub counted_version: u64,
 }
 
-/// What one account has of one stock.
+/// An account's position in one stock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountPosition {
     /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
@@ -81,7 +81,7 @@ impl Stock {
         if self.on_hand > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
     }
 
-    /// Rejects a request that requires another version than the one that the stock has.
+    /// Rejects a request that requires a different stock version.
     fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
         match required {
             Some(version) if version != self.version => Err(Rejection::StockChanged { version: self.version }),
@@ -111,7 +111,7 @@ impl StockChange {
         // The sort is stable, and fast because the changes of each entry are sorted already.
         merged.sort_by_key(|change| change.stock.name);
         merged.dedup_by(|later, first| {
-            // The first change of a stock gives the previous version, and the last one the new state.
+            // A stock's first change gives the previous version, and the last one the new state.
             let is_same = later.stock.name == first.stock.name;
             if is_same {
                 first.stock = later.stock;
@@ -153,14 +153,15 @@ pub enum Rejection {
     #[error("cannot remove the stock: holds reserve {held} of it; cancel them, or wait until they end")]
     StockHeld { held: u64 },
     #[error(
-        "cannot hold another basket: this client has its share of the {HOLDS_MAX} open holds; try later with a new key"
+        "cannot hold another basket: this client has used its share of the {HOLDS_MAX} open holds; try later with \
+         a new key"
     )]
     TooManyHolds,
     #[error("basket not found")]
     BasketNotFound,
-    #[error("the hold has expired, and nothing was bought; make a new basket")]
+    #[error("the hold has expired, and nothing was bought; create a new basket")]
     HoldExpired,
-    #[error("the basket was cancelled, and nothing was bought; make a new basket")]
+    #[error("the basket was cancelled, and nothing was bought; create a new basket")]
     BasketCancelled,
     #[error("the basket is confirmed; return its orders instead")]
     BasketConfirmed,
@@ -168,7 +169,7 @@ pub enum Rejection {
     OrderNotFound,
     #[error("return limit exceeded: {available} of this order can still be returned")]
     ReturnLimit { available: u64 },
-    #[error("cannot return a sell; name the number of a buy")]
+    #[error("cannot return a sell; specify the order number of a buy")]
     NotABuy,
     #[error("only the token that made this basket or order, or one with the scope 'admin', can change it")]
     OtherToken,

@@ -1,13 +1,13 @@
 //! The shop: all business rules of the stock bazaar, without a network, a disk, a clock or Raft.
 //!
-//! A shop sells limited quantities to many clients at once, and those clients repeat a request when they get no answer.
-//! It must never sell a unit twice, and never execute a request twice. This crate solves that for one sequence of
-//! requests. The order replicas only have to agree on that sequence, which is what Raft is for.
+//! A shop sells limited quantities to many clients at once, and those clients retry when they get no response. It must
+//! never sell a unit twice, and never execute a request twice. This crate solves that for one sequence of requests. The
+//! order replicas only have to agree on that sequence, which is what Raft is for.
 //!
 //! # How the parts work together
 //!
-//! 1. A client's request becomes an [`Operation`]: a trade, a basket, a request about a basket, a return, or the change
-//!    of a stock. It is built from [`values`], which validate themselves, and it carries an idempotency key.
+//! 1. A client's request becomes an [`Operation`]: a trade, a basket, a request about a basket, a return, or a stock
+//!    change. It is built from [`values`], which validate themselves, and it carries an idempotency key.
 //! 2. The leader puts some operations and the current time into a [`Command`]. That is the content of one log entry.
 //! 3. [`apply`] executes the command. It looks up each key, and asks [`inventory`] whether a new operation is allowed.
 //! 4. The result is a [`order::Decision`] for the client, and records for the store: [`Order`]s, [`basket`]s, the events
@@ -16,16 +16,16 @@
 //!
 //! # Invariants
 //!
-//! - The state depends only on the commands. Time enters only through [`Command::time`].
-//! - A key has one outcome for ever, even if that outcome is a rejection.
-//! - An operation takes effect completely or not at all.
+//! - The state is a deterministic function of the commands. Time enters only through [`Command::time`].
+//! - A key has one outcome forever, even if that outcome is a rejection.
+//! - Operations are atomic.
 //! - Nothing is sold that is not available, and held units are not available to others.
 //! - Order numbers and event numbers have no gaps.
 //! - Money is a whole number of cents.
 //!
 //! # An example
 //!
-//! A shop lists ten tickets. One client buys three, another holds five, and the first one repeats its request.
+//! A shop lists ten tickets. One client buys three, another holds five, and the first one retries its request.
 //!
 //! ```
 //! use bazaar_shop::{

@@ -24,7 +24,7 @@ pub const BASKET_LINES_MAX: usize = 2_048;
 pub const BASKET_LINES_USUAL: u16 = 64;
 /// The longest time for which a hold can be made or extended: one week.
 pub const HOLD_SECONDS_MAX: u32 = 604_800;
-/// The largest number of open holds in a cluster. It is limited because replicas keep all deadlines in memory.
+/// The maximum number of open holds in a cluster. It is limited because replicas keep all deadlines in memory.
 pub const HOLDS_MAX: usize = 250_000;
-/// The largest number of stocks in a cluster, including removed ones.
+/// The maximum number of stocks in a cluster, including removed ones.
 pub const STOCKS_MAX: usize = 200_000;

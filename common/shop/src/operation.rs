@@ -202,11 +202,11 @@ pub struct Line {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     pub limit_price: Option<Cents>,
-    /// The price per unit, in place of that of the stock.
+    /// The price per unit, overriding the stock's price.
     pub price: Option<Cents>,
 }
 
-/// Trades that happen together or not at all.
+/// Trades that execute atomically: all or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewBasket {
     pub key: IdempotencyKey,
@@ -248,7 +248,7 @@ fn validate_seconds(hold_seconds: Option<u32>) -> Result<(), InvalidValue> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasketRequest {
     pub key: IdempotencyKey,
-    /// The id of the basket.
+    /// The basket id.
     pub id: u64,
     pub action: BasketAction,
     pub actor: Actor,

@@ -119,8 +119,8 @@ pub struct StoredOutcome {
 
 #[cfg(feature = "internal")]
 impl StoredOutcome {
-    /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be decided
-    /// differently by now. Any other operation is a mistake of the client, and changes nothing.
+    /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be
+    /// decided differently by now. Any other operation is a client error, and changes nothing.
     pub fn repeated_by(&self, operation: &crate::Operation) -> Decision {
         if self.fingerprint == operation.fingerprint() { Decision::Replayed(self.outcome) } else { Decision::KeyReused }
     }
@@ -160,7 +160,7 @@ impl Decision {
         }
     }
 
-    /// Whether this decision repeats the stored outcome of an earlier request.
+    /// Whether this decision replays the stored outcome of an earlier request.
     pub fn is_replay(&self) -> bool {
         matches!(self, Self::Replayed(_))
     }

@@ -1,8 +1,8 @@
-//! The cluster version, which lets replicas be upgraded one at a time (ADR 0012).
+//! The cluster version, which enables rolling upgrades (ADR 0012).
 //!
 //! Every log entry names a version, and the highest one applied so far is the version of the cluster. It decides which
-//! operations the leader accepts, and by which rules they are applied. So all replicas
-//! change their behaviour at the same log entry, whichever program each of them runs.
+//! operations the leader accepts, and by which rules they are applied. So all replicas change their behaviour at the
+//! same log entry, whichever release each of them runs.
 //!
 //! | version | what it added |
 //! |---|---|
@@ -13,13 +13,13 @@ pub type ClusterVersion = u8;
 
 /// Every cluster has at least this version.
 pub const FIRST: ClusterVersion = 1;
-/// The newest version that this program can apply.
+/// The newest version that this binary can apply.
 pub const NEWEST: ClusterVersion = 1;
 
 /// Returns the version to which the cluster can be raised from `current`, or `None` if it must stay.
 ///
 /// `members` has the newest version that each member supports, or `None` for a member that does not respond. Such a
-/// member prevents the raise, because it may run an old program that cannot apply newer entries.
+/// member prevents the raise, because it may run an old release that cannot apply newer entries.
 pub fn next(current: ClusterVersion, members: &[Option<ClusterVersion>]) -> Option<ClusterVersion> {
     // `None` sorts before every version, so one member that does not respond makes this return `None`.
     let common = members.iter().copied().min()??;

@@ -1,4 +1,4 @@
-# Runs everything on one small node. The cluster then survives the crash of a pod, but not the loss of the node's disk.
+# Runs everything on one small node. The cluster then survives a pod crash, but not the loss of the node's disk.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

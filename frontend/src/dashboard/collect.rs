@@ -31,8 +31,7 @@ use crate::{
     lookup::catalog_client::CatalogClient,
 };
 
-/// The time limit for asking a process about its health. It is short, so that a paused process hardly delays the
-/// update.
+/// The health check timeout. It is short, so that a paused process hardly delays the update.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Timeout of requests for the Raft state and the digest.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
@@ -53,7 +52,7 @@ impl ReplicaAddresses {
     }
 }
 
-/// Asks the replicas and the catalog for their state, and builds a [`View`] from the answers.
+/// Asks the replicas and the catalog for their state, and builds a [`View`] from the responses.
 pub(crate) struct Collector {
     gateway: Gateway,
     catalog: CatalogClient,
@@ -104,8 +103,8 @@ impl Collector {
         self.meter.reset();
     }
 
-    /// Asks all processes for their state, and returns the view for one update. A process that does not answer is shown
-    /// as such, so this never fails. In a local cluster, `control` knows which of them are paused.
+    /// Asks all processes for their state, and returns the view for one update. A process that does not respond is
+    /// shown as such, so this never fails. In a local cluster, `control` knows which of them are paused.
     pub(crate) async fn collect(&mut self, control: Option<&Control>) -> View {
         let is_paused = |process: &str| control.is_some_and(|control| control.state(process) == ProcessState::Paused);
         let healths = join_all(self.addresses.iter().map(async |(id, address)| {
@@ -174,7 +173,7 @@ impl Collector {
         }
     }
 
-    /// Asks one replica for its health. Returns its id, and its answer or the reason why there is none.
+    /// Asks one replica for its health. Returns its id, and its response or the reason for the failure.
     async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, Absence>) {
         let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
             Ok(health) if health.id != id => Err(Absence::Down("this is the address of another replica".to_owned())),
@@ -244,7 +243,7 @@ impl Collector {
         Ok(body.data)
     }
 
-    /// Stores the state of the replicas, and the addresses of members that are missing in the configuration.
+    /// Stores the state of the replicas, and the addresses of members that are missing from the configuration.
     fn remember(&mut self, replicas: &[ReplicaState]) {
         self.last_known.clear();
         for replica in replicas {
@@ -277,7 +276,7 @@ fn absence(error: &CallError) -> Absence {
     }
 }
 
-/// Copies an outage, and converts its times with `wall` from the monotonic clock to milliseconds since 1970.
+/// Copies an outage, and converts its times with `wall` from the monotonic clock to milliseconds since the Unix epoch.
 fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOutage {
     ObservedOutage {
         lost: outage.lost,
@@ -327,7 +326,7 @@ fn warnings(reports: &[ReplicaReport], is_local: bool) -> BTreeSet<String> {
     processes.into_iter().map(line).collect()
 }
 
-/// Milliseconds since 1970.
+/// Milliseconds since the Unix epoch.
 pub(crate) fn unix_ms() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0
 }

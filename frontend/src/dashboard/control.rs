@@ -31,14 +31,14 @@ const CONTROL_BODY_BYTES_MAX: usize = 1_024;
 const TOKEN_FILE: &str = "playground-token";
 /// Shorter tokens are rejected because they could be guessed.
 const TOKEN_BYTES_MIN: usize = 32;
-/// The time limit for a command. It is long because a restart waits until the process is ready.
+/// The timeout for a command. It is long because a restart waits until the process is ready.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(70);
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-playground-token");
 
 /// A local cluster whose processes can be killed from the dashboard.
 #[derive(Debug, Clone)]
 pub struct Playground {
-    /// The program `bazaar`.
+    /// The `bazaar` binary.
     program: PathBuf,
     data: PathBuf,
     config: PathBuf,
@@ -172,8 +172,8 @@ fn forbidden(reason: &str) -> Response {
     ApiFailure::new(ErrorKind::Forbidden, reason).into_response()
 }
 
-/// Checks that a request has the playground token and comes from a page of this listener on this machine, so that no
-/// other website can kill a process. Returns the reason if not.
+/// Checks that a request has the playground token and comes from a page of this listener on this machine, to prevent
+/// CSRF. Returns the reason if not.
 fn authorize(headers: &HeaderMap, token: &str) -> Result<(), &'static str> {
     if !is_for_loopback(headers) {
         return Err("only browsers on this machine can send commands");

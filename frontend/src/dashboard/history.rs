@@ -14,8 +14,8 @@ use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 pub(crate) const STORIES_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
-/// How long after an election the old leader may still have answered this frontend. A leader that is cut off from the
-/// other replicas keeps answering until the frontend hears of the new one. This also allows for different clocks.
+/// How long after an election the old leader may still have responded to this frontend. A leader that is cut off from
+/// the other replicas keeps responding until the frontend hears of the new one. This also allows for different clocks.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
 
 /// The events of all replicas, newest first.

@@ -22,7 +22,7 @@ const BEFORE_TERM_ENTRIES: u64 = 4;
 pub(crate) enum Cell {
     /// The log ends before this index.
     Missing,
-    /// The replica does not answer, and its log may have an entry here.
+    /// The replica does not respond, and its log may have an entry here.
     Unknown,
     /// A snapshot has replaced the entry.
     Purged,

@@ -9,7 +9,7 @@ use bazaar_shop::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The time limit for fetching one entry, which can contain thousands of trades.
+/// The timeout for fetching one entry, which can contain thousands of trades.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fetches the log entry at `index` from the replica with the admin address `admin`, and removes the operations that

@@ -1,13 +1,13 @@
-//! The dashboard at `/ui`, on which people can trade and watch the cluster work.
+//! The dashboard at `/ui`, for trading and watching the cluster.
 //!
 //! It has two views. *Market* is a script that uses the public API like any other client (`assets/market.js`).
 //! *Cluster* shows the processes, their logs, and a replay of each failover and catch-up. The frontend renders
 //! that view as HTML, and browsers update it from a stream of server-sent events.
 //!
-//! # How the view Cluster is updated
+//! # How the Cluster view is updated
 //!
-//! 1. While a dashboard is open, one task asks all processes for their state ([`collect`]), and stores the answers in a
-//!    [`model::View`].
+//! 1. While a dashboard is open, one task asks all processes for their state ([`collect`]) and stores the responses in
+//!    a [`model::View`].
 //! 2. [`lanes`] aligns the logs, [`history`] adds this frontend's steps to the failovers, and [`traffic`] calculates
 //!    the rates.
 //! 3. [`render`] turns the view into named pieces of HTML, and [`parts`] notes which of them have changed.
@@ -23,10 +23,10 @@
 //!   internal addresses. The operations of a log entry are fetched separately, and filtered for each client
 //!   ([`log_entry`]). Only a local cluster shows the text of warnings.
 //! - The page shows only what a process has reported. What is unknown or outdated is marked as such.
-//! - The updates cost the cluster the same for any number of browsers, and stop soon after the last dashboard is
+//! - The load on the cluster is independent of the number of browsers. Updates stop soon after the last dashboard is
 //!   closed.
 //!
-//! Begin with `Ui::update` in this file.
+//! Start with `Ui::update` in this file.
 
 mod collect;
 pub(crate) mod control;
@@ -88,7 +88,7 @@ pub(crate) struct Ui {
     /// When a client last requested the page or opened a stream.
     last_visit: Mutex<Option<Instant>>,
     caller: Caller,
-    /// Admin addresses of all replicas, including those that are missing in the configuration.
+    /// Admin addresses of all replicas, including those that are missing from the configuration.
     admins: Mutex<BTreeMap<ReplicaId, String>>,
     control: Option<Control>,
     shutdown: CancellationToken,

@@ -18,7 +18,7 @@ use super::traffic::Traffic;
 /// Everything that the dashboard knows about the cluster at one update.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(crate) at_unix_ms: f64,
     /// The cluster's state, with the time since the election.
     pub(crate) condition: ClusterHealth,
@@ -64,7 +64,7 @@ pub(crate) fn newest_leader(replicas: &[ReplicaState]) -> Option<&ReplicaState> 
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaState {
     pub(crate) id: ReplicaId,
-    /// The replica's health, or why it did not answer.
+    /// The replica's health, or why it did not respond.
     pub(crate) health: Result<Health, Absence>,
     /// The last Raft state that the replica has reported.
     pub(crate) raft: Option<RaftView>,
@@ -101,7 +101,7 @@ impl ReplicaState {
         !self.is_member && !self.is_empty()
     }
 
-    /// The replica's current Raft term, or `None` if the replica did not answer.
+    /// The replica's current Raft term, or `None` if the replica did not respond.
     pub(crate) fn term(&self) -> Option<u64> {
         self.health.as_ref().ok().map(|health| health.term)
     }
@@ -122,7 +122,7 @@ impl ReplicaState {
     }
 
     /// Converts this state to the form from which the health of the cluster is assessed. `now` is in milliseconds since
-    /// 1970.
+    /// the Unix epoch.
     pub(crate) fn report(&self, now: f64) -> ReplicaReport {
         let elected = self.events().iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
         let leads_for = match elected {
@@ -151,14 +151,14 @@ pub(crate) struct ObservedOutage {
     pub(crate) found: Option<UnixMs>,
     /// Whether any trade had to wait for the new leader.
     pub(crate) has_waited: bool,
-    /// Start and end of the time in which trades waited and none was answered.
+    /// Start and end of the time in which trades waited and none got a response.
     pub(crate) gap: Option<(UnixMs, UnixMs)>,
 }
 
 /// A failover, and what it meant for the trades of this frontend.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ObservedFailover {
-    /// The account of the replicas, with the steps of this frontend added.
+    /// The steps recorded by the replicas and by this frontend.
     pub(crate) failover: Failover,
     /// `None` if this frontend was not running or did not use the old leader.
     pub(crate) outage: Option<ObservedOutage>,

@@ -52,7 +52,7 @@ fn asset(media_type: &'static str, text: &'static str) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, media_type)], text)
 }
 
-/// Adds the headers that forbid browsers to load foreign content, to guess media types, and to send a referrer.
+/// Adds the headers that block third-party content, MIME sniffing and referrers.
 async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
@@ -61,7 +61,7 @@ async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// Handles `GET /ui`. The page comes with the current view Cluster, so that view works without scripts. But a browser
+/// Handles `GET /ui`. The page comes with the current Cluster view, so that view works without scripts. But a browser
 /// cannot send a token when it loads a page. So if reading needs one, the page comes empty, and its script requests the
 /// content.
 async fn page(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Html<String> {

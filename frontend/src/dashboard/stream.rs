@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use super::{Ui, parts::Parts};
 
-/// The default limit for dashboards that are open at the same time.
+/// The default limit for concurrently open dashboards.
 pub(crate) const WATCHERS_MAX: usize = 64;
 /// An idle stream sends a comment this often, so that both sides notice a broken connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);

@@ -29,12 +29,12 @@ impl Counters {
         self.0.get(metric.name).copied().unwrap_or(0.0)
     }
 
-    /// The number of lookups since the start, whether or not the cache has answered them.
+    /// The number of lookups since startup, cached or not.
     fn lookups(&self) -> f64 {
         self.get(&metrics::CACHE_HITS) + self.get(&metrics::CACHE_MISSES) + self.get(&metrics::CACHE_BYPASSES)
     }
 
-    /// The number of errors that clients have received since the start, by kind.
+    /// The number of errors that clients have received since startup, by kind.
     fn errors(&self) -> BTreeMap<String, u64> {
         let prefix = format!("{}{{kind=\"", metrics::FAILURES.name);
         let kinds = self.0.iter().filter_map(|(name, count)| {
@@ -78,7 +78,7 @@ fn quantile_ms(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Optio
     if seconds.is_finite() { Some(seconds * 1_000.0) } else { None }
 }
 
-/// Rate and latency of one request type.
+/// Throughput and latency of one request type.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct RequestStats {
     pub(crate) per_second: f64,
@@ -89,7 +89,7 @@ pub(crate) struct RequestStats {
 /// Requests per second at an update.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Sample {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(crate) at_ms: f64,
     pub(crate) trades: f64,
     pub(crate) lookups: f64,
@@ -104,16 +104,17 @@ pub(crate) struct Traffic {
     pub(crate) lookups: RequestStats,
     /// Oldest first.
     pub(crate) samples: Vec<Sample>,
-    /// Number of errors since the start, by kind.
+    /// Number of errors since startup, by kind.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// The share of lookups since the start that the cache answered.
+    /// The share of lookups since startup that were cache hits.
     pub(crate) cached: Option<f64>,
 }
 
 /// Calculates rates from successive metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    /// The time of the previous reading in milliseconds since 1970, and its values. `None` before the first reading.
+    /// The time of the previous reading in milliseconds since the Unix epoch, and its values. `None` before the first
+    /// reading.
     last: Option<(f64, Counters)>,
     /// The result of that reading.
     traffic: Traffic,
@@ -121,7 +122,7 @@ pub(crate) struct Meter {
 
 impl Meter {
     /// Takes a new reading of the metrics, and returns the traffic since the previous one. `at_ms` is the time of the
-    /// reading in milliseconds since 1970.
+    /// reading in milliseconds since the Unix epoch.
     pub(crate) fn read(&mut self, at_ms: f64, counters: Counters) -> Traffic {
         if self.last.as_ref().is_some_and(|(last_at, _)| (0.0..SAMPLE_MS_MIN).contains(&(at_ms - last_at))) {
             return self.traffic.clone();

@@ -1,4 +1,4 @@
-//! Queue of client requests for the leader. Requests that wait at the same time share one call.
+//! Queue of client requests for the leader. Concurrent requests are batched into one call.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,7 +15,7 @@ use bazaar_shop::{Operation, order::Decision};
 
 /// How many calls of one batcher may be in flight at the same time.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
-/// Pause after a failed call, unless another leader is found meanwhile.
+/// Backoff after a failed call, unless another leader is found meanwhile.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Identifies a client's request.
@@ -119,7 +119,7 @@ struct Call<I> {
     expired: usize,
 }
 
-/// The queue for one kind of item. It combines waiting requests into calls, and queues them again if a call fails.
+/// The queue for one kind of item. It combines waiting requests into calls, and requeues them if a call fails.
 ///
 /// Invariant: the waiting requests, and the requests of each call, are sorted by ID and thereby by deadline.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl<I: Item> Batcher<I> {
     }
 
     /// Queues new requests, or handles the end of a call. The requests of a successful call get their responses in
-    /// `effects`, and those of a failed call are queued again.
+    /// `effects`, and those of a failed call are requeued.
     pub fn step(&mut self, input: Input<I>, now: MonotonicTime, effects: &mut Vec<GatewayEffect>) {
         match input {
             Input::Arrived(requests) => {
@@ -149,7 +149,7 @@ impl<I: Item> Batcher<I> {
                 }
             }
             Input::CallDone { call: id, result } => {
-                // If the call was given up earlier, its requests were already queued again.
+                // If the call was abandoned earlier, its requests were already requeued.
                 let Some(call) = self.calls.remove(&id) else { return };
                 let items: usize = call.requests.iter().map(|request| request.items.len()).sum();
                 let error = match result {
@@ -210,7 +210,7 @@ impl<I: Item> Batcher<I> {
         I::effect(Output::Call { call, replica: route.replica, items, works })
     }
 
-    /// Whether this call is in flight and has not been given up.
+    /// Whether this call is in flight and has not been abandoned.
     pub fn has(&self, call: CallId) -> bool {
         self.calls.contains_key(&call)
     }
@@ -241,8 +241,8 @@ impl<I: Item> Batcher<I> {
         self.waiting.make_contiguous().sort_by_key(|request| request.id);
     }
 
-    /// Switches to a newly found leader. Calls to another replica or term are given up, and their requests are queued
-    /// again, because a leader that hangs or is cut off would never answer them.
+    /// Switches to a newly found leader. Calls to another replica or term are abandoned, and their requests are
+    /// requeued, because a leader that hangs or is cut off would never respond.
     pub fn follow(&mut self, route: Route) {
         self.resume_at = MonotonicTime::ZERO;
         let others: Vec<_> = self.calls.extract_if(.., |_, call| call.route != route).collect();

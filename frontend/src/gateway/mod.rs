@@ -1,25 +1,25 @@
 //! The gateway sends the operations and queries of all clients to the leader.
 //!
-//! It solves two problems. A log entry costs the replicas about as much as dozens of trades in it, so requests that
-//! wait at the same time should share one call. And the leader can fail at any moment, perhaps after it has executed a
-//! call, so calls must be repeated without buying anything twice.
+//! It solves two problems. A log entry costs the replicas about as much as dozens of trades in it, so concurrent
+//! requests should be batched into one call. And the leader can fail at any moment, perhaps after it has executed a
+//! call, so calls must be retried idempotently.
 //!
 //! # The parts
 //!
-//! - HTTP handlers use the handle `Gateway`. It takes a share of the queue for the client, and waits for the response.
+//! - HTTP handlers use the `Gateway` handle. It takes a share of the queue for the client, and waits for the response.
 //! - [`state`] decides what to send and when, without I/O. It has one [`batcher`] for operations and one for queries,
 //!   so that reads do not wait for an fsync.
 //! - `task.rs` feeds that state machine with requests, replies and the time, and makes the calls over links.
 //!   `Replicas`, from `bazaar_runtime`, tells it which replica leads.
-//! - [`outages`] records each change of the leader for the dashboard.
+//! - [`outages`] records each leader change for the dashboard.
 //!
 //! A *request* is what one client has sent. Its *items* are operations or queries. A *call* is one message to the
 //! leader, with the items of one or more requests.
 //!
 //! # Invariants
 //!
-//! - Every request gets exactly one response, at the latest at its deadline. A trade that is in the queue is sent even
-//!   if its client disconnects.
+//! - Every request gets exactly one response, no later than its deadline. A queued trade is sent even if its client
+//!   disconnects.
 //! - An operation keeps its idempotency key in every call, so the leader executes it at most once.
 //! - If any call with an operation may have been executed, a failure is reported as an unknown outcome, never as not
 //!   applied.
@@ -37,7 +37,7 @@
 //! The three clients notice only a pause. Had no leader appeared before the deadline, A would have failed with
 //! `outcome_unknown`, and B and C as not applied.
 //!
-//! Begin with [`state::GatewayState::step`], and then read [`batcher::Batcher`].
+//! Start with [`state::GatewayState::step`], then read [`batcher::Batcher`].
 
 pub mod batcher;
 pub mod outages;
@@ -85,7 +85,7 @@ const TRAVEL_ROUND_TRIPS: u32 = 6;
 /// How long [`Gateway::leader`] waits if none is known. That covers a usual failover.
 const LEADER_PATIENCE: Duration = Duration::from_millis(200);
 
-/// The last changes of the leader, oldest first.
+/// The last leader changes, oldest first.
 type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 
 /// Handle to the gateway; cheap to clone.
@@ -93,7 +93,7 @@ type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 pub(crate) struct Gateway {
     inboxes: Inboxes,
     pub(crate) replicas: Arc<Replicas>,
-    /// Bounds the queue. A request holds one place for each of its trades, or for each order that its read can return.
+    /// Bounds the queue. A request holds one slot for each of its trades, or for each order that its read can return.
     places: Pool,
     outages: SharedOutages,
 }
@@ -110,7 +110,7 @@ impl Gateway {
         (Self { inboxes, replicas, places, outages }, tokio::spawn(work))
     }
 
-    /// The last changes of the leader, oldest first.
+    /// The last leader changes, oldest first.
     pub(crate) fn outages(&self) -> Vec<Outage> {
         self.outages.lock().clone()
     }
@@ -151,8 +151,8 @@ impl Gateway {
         self.submit(&self.inboxes.operations, operations).await
     }
 
-    /// Fails with `upgrading` unless the cluster has reached the version that a request needs. A leader with an older
-    /// program could not decode the request. It would close the link, and with it fail the requests of other clients.
+    /// Fails with `upgrading` unless the cluster has reached the version that a request needs. A leader on an older
+    /// release could not decode the request. It would close the link, and with it fail the requests of other clients.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::FIRST && self.route().is_none() {
             // Only a leader can report the cluster's version. Send a cheap query, which waits until there is a leader.
@@ -201,8 +201,8 @@ impl Gateway {
         metrics::GATEWAY_WAITING_MAX.gauge().set(self.places.size() as f64);
     }
 
-    /// Takes places in the queue for `items`, within the share of the current client. Fails with `overloaded` if they
-    /// do not become free in time.
+    /// Reserves queue slots for `items`, within the share of the current client. Fails with `overloaded` if they do not
+    /// become free in time.
     async fn take_places(&self, items: &[impl Item]) -> Result<Share, ApiError> {
         let fits = items.len() <= self.places.size();
         let places = if fits { self.places.take(items.iter().map(Item::size).sum()).await } else { None };
@@ -226,7 +226,7 @@ impl Gateway {
             Ok(result) => result,
             // The gateway's task has ended without a response. It may already have sent the write to the leader.
             Err(_) if I::IS_WRITE => {
-                let message = "this frontend stopped before the trade was answered; send it again with the same key";
+                let message = "this frontend stopped before the trade was acknowledged; retry with the same key";
                 Err(ApiError::new(ErrorKind::OutcomeUnknown, message).with_outcome(CommitStatus::Unknown))
             }
             Err(_) => Err(stopping()),

@@ -1,4 +1,4 @@
-//! Records each change of leader as this frontend observed it, for the dashboard.
+//! Records each leader change as this frontend observed it, for the dashboard.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -14,9 +14,9 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 pub struct Outage {
     /// The old leader.
     pub lost: ReplicaId,
-    /// The last answer of the old leader to any call.
+    /// The old leader's last response to any call.
     pub last_contact: MonotonicTime,
-    /// The last answer of the old leader to a call with trades.
+    /// The old leader's last response to a call with trades.
     pub last_answer: Option<MonotonicTime>,
     /// When this frontend started to look for a new leader.
     pub noticed: MonotonicTime,
@@ -26,14 +26,14 @@ pub struct Outage {
     pub successor: Option<ReplicaId>,
     /// When this frontend found the new leader.
     pub found: Option<MonotonicTime>,
-    /// The first answer of the new leader to a call with trades.
+    /// The new leader's first response to a call with trades.
     pub first_answer: Option<MonotonicTime>,
 }
 
 impl Outage {
-    /// Returns the start and the end of the time in which trades waited and none was answered. It starts when the first
-    /// trade began to wait, or at the old leader's last answer if that came later. `None` if no trade has waited, or
-    /// the new leader has not answered one yet.
+    /// Returns the start and the end of the time in which trades waited and none got a response. It starts when the
+    /// first trade began to wait, or at the old leader's last response if that came later. `None` if no trade has
+    /// waited, or the new leader has not responded to one yet.
     pub fn gap(&self) -> Option<(MonotonicTime, MonotonicTime)> {
         let waited_from = self.waited_from?;
         Some((self.last_answer.map_or(waited_from, |last| last.max(waited_from)), self.first_answer?))
@@ -49,9 +49,9 @@ impl Outage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     None,
-    /// The leader answered a health check or an order read.
+    /// The leader responded to a health check or an order read.
     Contact,
-    /// The leader answered trades.
+    /// The leader responded to trades.
     Answer,
 }
 
@@ -70,9 +70,9 @@ impl Outages {
         self.newest.iter()
     }
 
-    /// Updates the record after each event of the gateway. `leader` is the gateway's leader after that
-    /// event, and `waiting_since` returns the arrival of the oldest unanswered trade. Returns whether the leader or an
-    /// outage has changed.
+    /// Updates the record after each event of the gateway. `leader` is the gateway's leader after that event, and
+    /// `waiting_since` returns the arrival of the oldest pending trade. Returns whether the leader or an outage has
+    /// changed.
     pub fn observe(
         &mut self,
         now: MonotonicTime,
@@ -118,7 +118,7 @@ impl Outages {
     }
 }
 
-/// Adds what one event has shown to the newest outage: a waiting trade, the new leader, or its first answer. Returns
+/// Adds what one event has shown to the newest outage: a waiting trade, the new leader, or its first response. Returns
 /// whether the outage has changed.
 fn update(
     outage: &mut Outage,

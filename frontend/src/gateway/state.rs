@@ -1,4 +1,4 @@
-//! The gateway's state machine. It combines concurrent requests into calls to the leader, and repeats failed calls with
+//! The gateway's state machine. It batches concurrent requests into calls to the leader and retries failed calls with
 //! the same idempotency keys until the requests' deadlines.
 
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl GatewayState {
             GatewayEvent::Operations(input) => self.operations.step(input, now, &mut effects),
             GatewayEvent::Queries(input) => self.queries.step(input, now, &mut effects),
             GatewayEvent::Leader(leader) => {
-                // Calls in flight are given up only when a different leader or term is found. While there is no leader
+                // Calls in flight are abandoned only when a different leader or term is found. While there is no leader
                 // they continue, because the last leader may only be slow.
                 if let Ok(route) = leader
                     && self.leader != leader
@@ -86,12 +86,12 @@ impl GatewayState {
         self.leader.as_ref().ok().map(|route| route.replica)
     }
 
-    /// Whether a call is still running. Calls to an earlier leader are given up.
+    /// Whether a call is still running. Calls to an earlier leader are abandoned.
     pub fn waits_for(&self, call: CallId) -> bool {
         self.operations.has(call) || self.queries.has(call)
     }
 
-    /// When the oldest unanswered trade arrived.
+    /// When the oldest pending trade arrived.
     pub fn waiting_since(&self) -> Option<MonotonicTime> {
         self.operations.waiting_since()
     }

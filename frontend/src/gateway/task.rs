@@ -1,4 +1,4 @@
-//! Runs the gateway's state machine: passes it the time, calls the replicas, and answers clients.
+//! Runs the gateway's state machine: passes it the time, calls the replicas, and responds to clients.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -44,7 +44,7 @@ type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
 
 /// The channels through which requests reach the task. They need no limit of their own, because each request holds
-/// places in the gateway's bounded pool.
+/// slots in the gateway's bounded pool.
 #[derive(Clone)]
 pub(super) struct Inboxes {
     pub(super) operations: mpsc::UnboundedSender<Submission<Operation>>,
@@ -66,7 +66,7 @@ trait SentItem: Item<Response: Send> + Send + 'static {
     /// Returns the link over which this kind of item goes to `replica`, or `None` if that link is not open.
     fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>>;
 
-    /// Returns the task's table of the unanswered requests with this kind of item.
+    /// Returns the task's table of pending requests with this kind of item.
     fn pending(driver: &mut GatewayTask) -> &mut HashMap<WorkId, PendingResponse<Self>>;
 }
 
@@ -171,7 +171,7 @@ impl<I: Item> PendingResponse<I> {
             attempts = self.attempts,
             kind = failed.map(|error| error.kind.as_str()),
             took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-            "a request to the leader took long or failed"
+            "a request to the leader was slow or failed"
         );
     }
 }
@@ -210,7 +210,7 @@ pub(super) struct GatewayTask {
     replicas: Arc<Replicas>,
     query_links: QueryLinks,
     clock: Clock,
-    /// The requests that wait for a response. Each holds places in the gateway's pool, which bounds their number.
+    /// The requests that wait for a response. Each holds slots in the gateway's pool, which bounds their number.
     pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
     next_work: WorkId,
@@ -222,7 +222,7 @@ pub(super) struct GatewayTask {
 
 impl GatewayTask {
     /// Creates the task, which does nothing until `start` is called. `trade_deadline` is how long a trade is retried.
-    /// The task publishes the changes of the leader in `outages`.
+    /// The task publishes the leader changes in `outages`.
     pub(super) fn new(trade_deadline: Duration, replicas: Arc<Replicas>, clock: Clock, outages: SharedOutages) -> Self {
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
@@ -403,7 +403,7 @@ impl GatewayTask {
     }
 }
 
-/// Returns the leader and its term according to the directory, or the error that says why there is none.
+/// Returns the leader and its term according to the replica directory, or the error that says why there is none.
 fn route(directory: &Directory) -> Result<Route, ApiError> {
     match directory.leader() {
         Some((replica, report)) => Ok(Route { replica, term: report.term }),

@@ -40,8 +40,8 @@ use super::{
 
 /// A line in a response can be this many times as long as in the request.
 const RESPONSE_GROWTH: usize = 4;
-/// How often a request about a basket is sent to the leader. It must be sent again if the basket has more lines than it
-/// made room for. After this many attempts, the client gets `overloaded`.
+/// The maximum number of attempts for a basket request. It is retried if the basket has more lines than it made room
+/// for. After this many attempts, the client gets `overloaded`.
 const ATTEMPTS_MAX: usize = 4;
 /// The rejections that all requests about a basket have in common.
 const SETTLE_ERRORS: [ErrorKind; 3] = [ErrorKind::BasketNotFound, ErrorKind::HoldExpired, ErrorKind::KeyReused];
@@ -216,16 +216,16 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
     .await
 }
 
-/// Turns the leader's decision about a basket into a response, which holds `memory` until it is sent. For a repeated
-/// request, reads the basket or its rejected lines from the leader, and fails if that read fails.
+/// Turns the leader's decision about a basket into a response, which holds `memory` until it is sent. For a retry,
+/// reads the basket or its rejected lines from the leader, and fails if that read fails.
 async fn respond(app: &App, head: &WriteHead, decision: Decision, mut memory: Share) -> Result<Response, ApiFailure> {
     let is_replay = decision.is_replay();
     let finish = |response| Ok(head.add_result_headers(app, response, is_replay));
     let reader = Reader::of_any_cluster(app, &head.sender);
     let result: Result<Basket, ApiError> = match (decision.outcome(), decision) {
         (_, Decision::Basket(basket)) => Ok(*basket),
-        // A repeated request gets the basket as it is now. Otherwise a shop could take a payment for a hold that has
-        // ended since the first attempt.
+        // A retry gets the basket as it is now. Otherwise a shop could take a payment for a hold that has ended since
+        // the first attempt.
         (Some(Outcome::Basket { id }), _) => {
             // Reserve memory again, for the largest possible basket. A later change may have made the basket larger
             // than this request has reserved for.

@@ -1,4 +1,4 @@
-//! The three routes that take both a current and a legacy form. Each only tells the forms apart, and passes the request on.
+//! The three routes that take both a current and a legacy form. Each detects the form and dispatches the request.
 
 use std::sync::Arc;
 

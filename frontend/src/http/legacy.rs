@@ -124,7 +124,7 @@ fn quantity_with_or_without_quotes<'de, D: Deserializer<'de>>(deserializer: D) -
 #[derive(Debug)]
 struct SpelledSide {
     side: Side,
-    /// The text that the client has sent, or `None` if it was all lower case.
+    /// The text that the client sent, or `None` if it was all lower case.
     spelling: Option<Box<str>>,
 }
 
@@ -139,7 +139,7 @@ impl SpelledSide {
 }
 
 impl<'de> Deserialize<'de> for SpelledSide {
-    /// Parses `buy` or `sell` in any case, and keeps the client's spelling unless that is all lower case.
+    /// Parses `buy` or `sell` case-insensitively and keeps the client's spelling unless that is all lower case.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let ours = text.to_ascii_lowercase();

@@ -9,7 +9,7 @@
 //! | `stocks.rs` | Lookups, lists and changes of stocks. |
 //! | `trades.rs`, `baskets.rs` | Trades, batches, returns, baskets and holds. `writes.rs` has their common steps. |
 //! | `orders.rs`, `events.rs`, `accounts.rs`, `stream.rs` | Reads from the leader, and streams. |
-//! | `forms.rs`, `legacy.rs` | The older forms of requests, which existing clients still send. |
+//! | `forms.rs`, `legacy.rs` | Legacy request forms, which existing clients still send. |
 //! | `probes.rs`, `docs.rs`, `internal.rs` | Readiness, the API reference, and the internal listener. |
 //!
 //! `policy.rs` says which permission each public request needs. `versions.rs` handles versions and order numbers from
@@ -29,12 +29,12 @@
 //! policy::permission   the token needs the scope 'trade'
 //! writes::handle       reads the idempotency key, or generates one
 //! forms::trade         parses the body, and tries the legacy form if that fails
-//! trades::execute      makes an operation of it, for the account of the token
+//! trades::execute      builds an operation for the token's account
 //! writes::decide       sends the operation through the gateway, and gets the leader's decision
 //! trades::execute      turns the decision into an order or a rejection
 //! ```
 //!
-//! Begin with `public_routes` in this file, and then read `writes.rs`.
+//! Start with `public_routes` in this file, then read `writes.rs`.
 
 mod accounts;
 mod baskets;
@@ -100,7 +100,7 @@ const RESPONSE_HEADERS: usize = 12;
 /// The errors of a read from the leader.
 const LEADER_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::NoQuorum, ErrorKind::Overloaded];
 
-/// What the handlers need.
+/// State shared by the handlers.
 pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) catalog: CatalogClient,
@@ -253,7 +253,7 @@ pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response 
     response
 }
 
-/// If `is_stale`, adds the header `X-Consistency: stale`, which tells the client that the value may be old.
+/// If `is_stale`, adds the header `X-Consistency: stale`, which tells the client that the value may be stale.
 pub(crate) fn mark_if_stale(response: &mut Response, is_stale: bool) {
     if is_stale {
         response.headers_mut().insert(headers::CONSISTENCY, HeaderValue::from_static("stale"));

@@ -80,7 +80,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader for a request. If the request has the header `X-Cluster-Id`, reads fail in any other cluster.
+    /// Creates a reader for a request. If the request has the `X-Cluster-Id` header, reads fail in any other cluster.
     pub(super) fn new(app: &'a App, sender: &'a Sender, headers: &HeaderMap) -> Result<Self, ApiFailure> {
         Ok(Self { app, sender, named: named_cluster(headers)? })
     }
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         Self { app, sender, named: None }
     }
 
-    /// Reads one order. `number` is the text that the client has sent.
+    /// Reads one order. `number` is the text that the client sent.
     ///
     /// # Errors
     /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
@@ -115,7 +115,8 @@ impl<'a> Reader<'a> {
     /// [`Outcome::BasketRejected`].
     pub(super) async fn rejected_lines(&self, key: IdempotencyKey) -> Result<RejectedLines, ApiFailure> {
         let lines = self.read(RejectedLinesOf(key)).await?;
-        lines.ok_or_else(|| ApiFailure::new(ErrorKind::Internal, "the leader lacks the lines of a rejected basket"))
+        lines
+            .ok_or_else(|| ApiFailure::new(ErrorKind::Internal, "the leader is missing the lines of a rejected basket"))
     }
 
     /// Sends a query to the leader. Fails with `wrong_cluster` if the client expects another cluster, where the same
@@ -134,7 +135,7 @@ impl<'a> Reader<'a> {
         Ok(result)
     }
 
-    /// Adds the header `X-Cluster-Id` with the cluster of this frontend.
+    /// Adds the `X-Cluster-Id` header with the cluster of this frontend.
     pub(super) fn add_cluster_header(&self, response: Response) -> Response {
         add_cluster_header(response, self.app.gateway.cluster().as_deref())
     }
@@ -148,7 +149,7 @@ pub(super) fn parse_number(what: &str, text: &str) -> Result<u64, ApiFailure> {
     Ok(text.parse().unwrap_or(0))
 }
 
-/// Checks the parameter `limit`, and fills in its default.
+/// Checks the `limit` parameter and fills in its default.
 pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, ApiFailure> {
     match limit.unwrap_or(PAGE_ORDERS_DEFAULT) {
         limit @ 1..=PAGE_ORDERS_MAX => Ok(limit),
@@ -213,11 +214,11 @@ pub(super) async fn page(reader: Reader<'_>, query: PageQuery) -> Result<Respons
     Ok(reader.add_cluster_header(response))
 }
 
-/// Finds one page of orders. A page that is filtered or begins with the newest order comes from the leader's index of
-/// orders, if that is usable. Any other page is scanned.
+/// Finds one page of orders. A page that is filtered or begins with the newest order comes from the leader's order
+/// index, if that is usable. Any other page is scanned.
 async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
     let is_filtered = wanted.name.is_some() || wanted.account != AccountFilter::Any;
-    // The leader returns no result if its index of orders is far behind. We then scan instead.
+    // The leader returns no result if its order index is far behind. We then scan instead.
     if (is_filtered || wanted.newest_first)
         && let Some(found) = reader.read(wanted.clone()).await?
     {
@@ -353,7 +354,7 @@ pub(super) async fn by_key(
         },
         (Outcome::Accepted { .. }, Some(order)) => KeyOutcome::Order(OrderView::seen_by(&order, sender.scope())),
         (Outcome::Accepted { number, .. }, None) => {
-            let message = format!("the leader lacks order {number}; run: bazaar check");
+            let message = format!("the leader is missing order {number}; run: bazaar check");
             return Err(ApiFailure::new(ErrorKind::Internal, message));
         }
         (Outcome::Rejected(rejection), _) => KeyOutcome::Rejected { rejection: rejection.into() },

@@ -1,4 +1,4 @@
-//! Who may use the public listener, and the metrics of its responses.
+//! Access control and response metrics for the public listener.
 
 use axum::{
     extract::Request,

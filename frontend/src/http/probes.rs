@@ -114,8 +114,8 @@ async fn check_not_cut_off(app: &App, id: &RequestId) -> Result<(), ApiFailure> 
     if is_outage || directory.leader().is_some() { Ok(()) } else { Err(directory.why_no_leader().into()) }
 }
 
-/// Checks that a newly started frontend can answer lookups. Normally the catalog must be ready, and must have answered
-/// the cache's request for a lease. After [`CATALOG_PATIENCE`], it is enough that the leader has stocks.
+/// Checks that a newly started frontend can serve lookups. Normally the catalog must be ready, and must have responded
+/// to the cache's request for a lease. After [`CATALOG_PATIENCE`], it is enough that the leader has stocks.
 async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
     // The catalog may be down or slow for a long time, so after a while we accept the leader as the source of lookups.
     // The leader must have at least one stock, because a new cluster has none until the catalog has listed them.

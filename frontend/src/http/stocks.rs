@@ -47,7 +47,7 @@ pub(crate) struct ConsistencyQuery {
 }
 
 impl ConsistencyQuery {
-    /// Parses the parameter `consistency`. Without it, a lookup must be current.
+    /// Parses the `consistency` parameter. Without it, a lookup must be current.
     pub(crate) fn read(&self) -> Result<Consistency, ApiFailure> {
         match self.consistency.as_deref() {
             None => Ok(Consistency::Current),

@@ -35,10 +35,10 @@ pub(super) struct StreamQuery {
 ///
 /// Sends each order as a server-sent event, in order and without gaps. The event has the type `order`, the order number
 /// and the cluster as `id`, and the same `data` as `GET /orders/{number}`, without `returned`. The stream continues
-/// during a failover. It ends when the frontend stops, or has reached no leader for ten seconds; reconnect with the last
-/// `id`, to another frontend if there is one. A comment means that nothing has happened. The first event, `start`, only carries an `id`. The
-/// event `reset` means that the cluster was restored from a backup or replaced. Discard the earlier orders; all orders
-/// of the cluster follow.
+/// during a failover. It ends when the frontend stops, or has reached no leader for ten seconds; reconnect with the
+/// last `id`, to another frontend if there is one. A comment means that nothing has happened. The first event, `start`,
+/// only carries an `id`. The `reset` event means that the cluster was restored from a backup or replaced. Discard the
+/// earlier orders; all orders of the cluster follow.
 #[utoipa::path(
     get, path = "/orders/stream", operation_id = "stream_orders", tag = "orders",
     params(
@@ -93,7 +93,7 @@ pub(super) async fn events(
     respond(&app, View::Events, sender, query, &headers).await
 }
 
-/// Opens a stream of orders or events for a client. The stream begins after the id in the header `Last-Event-ID`, or
+/// Opens a stream of orders or events for a client. The stream starts after the id in the `Last-Event-ID` header, or
 /// else after the one in the parameter `after`. With neither, only new events are sent.
 async fn respond(
     app: &App,
@@ -114,7 +114,7 @@ async fn respond(
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }
 
-/// Parses the position at which a stream begins, such as `7` or `7@bazaar-1`. `source` names the header or parameter in
+/// Parses the position at which a stream starts, such as `7` or `7@bazaar-1`. `source` names the header or parameter in
 /// an error.
 fn cursor(source: &str, text: &str) -> Result<ClusterNumber, ApiFailure> {
     text.parse()

@@ -1,4 +1,4 @@
-//! Trades, batches and returns. The route of a single trade begins in [`super::forms`].
+//! Trades, batches and returns. The single-trade route starts in [`super::forms`].
 
 use std::{slice, sync::Arc};
 
@@ -66,7 +66,7 @@ pub(super) async fn execute(
     Ok(head.add_result_headers(app, render(order), decision.is_replay()))
 }
 
-/// Returns an order in the form for the response to the write that has created it, which also has the field
+/// Returns an order in the form for the response to the write that created it, which also has the field
 /// `transaction_number`.
 fn new_order_view(head: &WriteHead, order: &ReadOrder) -> OrderView {
     OrderView { transaction_number: Some(order.number), ..OrderView::seen_by(order, head.sender.scope()) }
@@ -82,7 +82,7 @@ async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderVie
         Ok(Some((_, Some(order)))) if order.number == number => {
             return Ok(new_order_view(head, &order));
         }
-        Ok(_) => ApiError::new(ErrorKind::Internal, "the leader does not return an accepted order"),
+        Ok(_) => ApiError::new(ErrorKind::Internal, "the leader did not return an accepted order"),
         Err(error) => error,
     };
     Err(head.undecided(unreadable(&format!("order {number}"), error)))

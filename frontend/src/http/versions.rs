@@ -1,8 +1,8 @@
 //! Keeps a stock version or an order number of one cluster from matching in another (ADR 0016).
 //!
-//! A cluster that is restored from a backup issues the numbers after that backup a second time. A client may still hold
-//! version 12 from the old cluster, while version 12 in the new one has another price. Such a trade must be rejected,
-//! unless it only repeats a trade that the backup contains.
+//! A cluster restored from a backup reuses the numbers issued after that backup. A client may still hold version 12
+//! from the old cluster, while version 12 in the new one has another price. Such a trade must be rejected, unless it is
+//! a retry of a trade that the backup contains.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
         && required_version == Some(NO_VERSION)
     {
         // Replace the usual message. It names the stock's current version, which could be the very number that the
-        // client has sent, and would then be confusing.
+        // client sent, and would then be confusing.
         error.message = "the stock may have changed: the cluster was restored or replaced; look the stock up again, \
                          and send its ETag, or its version with X-Cluster-Id, with a new key"
             .into();
@@ -41,8 +41,7 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
 }
 
 /// Makes sure that the leader rejects trades whose required stock version may come from another cluster. `named` is the
-/// cluster that the client has named. If it has named none, its versions count only in a cluster that was never
-/// restored.
+/// cluster that the client named. If it named none, its versions count only in a cluster that was never restored.
 pub(super) async fn void_foreign_versions(
     gateway: &Gateway,
     trades: &mut [Trade],
@@ -74,7 +73,7 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
 /// Fails if a return refers to an order number of another cluster. `named` is the cluster that the client has named;
 /// `None` means the current one.
 pub(super) async fn check_return(gateway: &Gateway, request: &Return, named: Option<Arc<str>>) -> Result<(), ApiError> {
-    // If the backup contains the key, the request goes on: the leader only repeats the first result.
+    // If the backup contains the key, the request goes on: the leader only replays the first result.
     if let Some(named) = named
         && named != gateway.find_cluster().await?
         && gateway.query(OutcomeByKey(request.key.clone())).await?.is_none()

@@ -1,4 +1,4 @@
-//! The path that trades, baskets and returns share.
+//! The write path shared by trades, baskets and returns.
 //!
 //! [`handle`] reads the idempotency key and the sender. The route then turns its body into an [`Operation`], gets the
 //! leader's decision from [`decide`], and turns that into a response.
@@ -25,7 +25,7 @@ use super::App;
 /// Larger bodies are parsed on another thread, so that other requests do not wait for them.
 const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
 
-/// Whether a route takes the header `If-Match`.
+/// Whether a route takes the `If-Match` header.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IfMatch {
     Allowed,
@@ -53,7 +53,7 @@ pub(super) async fn handle<F: Future<Output = Result<Response, ApiFailure>>>(
     head.add_key_header(result.unwrap_or_else(|failure| head.reject(failure)))
 }
 
-/// Sends an operation to the leader. Sending it again with the same key returns the same outcome.
+/// Sends an operation to the leader. A retry with the same key returns the same outcome.
 pub(super) async fn decide(app: &App, operation: Operation) -> Result<Decision, ApiError> {
     Ok(decide_all(app, vec![operation]).await?.pop().expect("there is one decision for each operation"))
 }
@@ -75,14 +75,14 @@ pub(super) struct WriteHead {
     /// The idempotency key as the client sees it, without the name of its token.
     key: IdempotencyKey,
     pub(super) sender: Sender,
-    /// Whether this frontend has generated the key, because the client sent none.
+    /// Whether this frontend generated the key, because the client sent none.
     is_generated: bool,
-    /// The stock version that the header `If-Match` requires.
+    /// The stock version that the `If-Match` header requires.
     pub(super) required_version: Option<ClusterNumber>,
 }
 
 impl WriteHead {
-    /// Reads the idempotency key, the sender and the header `If-Match` of a write. Generates a key if the request has
+    /// Reads the idempotency key, the sender and the `If-Match` header of a write. Generates a key if the request has
     /// none. If a header is invalid, the error is the complete response for the client.
     fn of(request: &Request) -> Result<Self, Box<Response>> {
         // An earlier attempt may have had a valid key.
@@ -141,7 +141,7 @@ impl WriteHead {
         }
     }
 
-    /// Marks the response to a repeated request, and names the cluster of its order numbers.
+    /// Marks the response to a retry, and names the cluster of its order numbers.
     pub(super) fn add_result_headers(&self, app: &App, mut response: Response, is_replay: bool) -> Response {
         // A replay with a generated key was caused by this frontend's own retry. The client has sent the request only
         // once, so it is not told of a replay.
@@ -170,8 +170,7 @@ pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Opt
 }
 
 /// Builds the error for a write that was accepted, but whose result could not be read afterwards. `result` names that
-/// result, such as "order 7". The outcome is reported as unknown, so that the client sends the request again and gets
-/// the result then.
+/// result, such as "order 7". The outcome is reported as unknown, so that the client retries and gets the result then.
 pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
     if error.code == StatusCode::SERVICE_UNAVAILABLE {
         // Change the kind to `outcome_unknown`. The read's own kind, such as `no_leader`, would tell the client that

@@ -11,7 +11,7 @@ const QUEUED_LINES_MAX: usize = 1_024;
 /// The log is for watching a small cache. With all names of a large one, each change would take milliseconds.
 const LINE_NAMES_MAX: usize = 100;
 
-/// The handle through which lines are queued for the cache log. A task of its own writes them.
+/// The handle through which lines are queued for the cache log. A dedicated task writes them.
 #[derive(Debug, Clone)]
 pub(crate) struct CacheLog {
     lines: mpsc::Sender<Vec<StockName>>,

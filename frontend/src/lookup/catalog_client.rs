@@ -30,8 +30,8 @@ use crate::lookup::{cache::StockResponse, routing::Routing};
 
 /// The longest wait for the next part of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// The time limit for asking the catalog whether it is ready. It is enough for the three round trips of a request on a
-/// new connection with TLS.
+/// The timeout of the catalog readiness check. It is enough for the three round trips of a request on a new connection
+/// with TLS.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many lookups may wait to be sent to the catalog. Further lookups go to the leader.
 const QUEUED_FETCHES_MAX: usize = 32_768;
@@ -42,9 +42,9 @@ const CONCURRENT_REQUESTS_MAX: usize = 256;
 /// How fresh the result of a lookup must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
-    /// Linearizable: includes every trade that was answered before the lookup.
+    /// Linearizable: includes every trade that was acknowledged before the lookup.
     Current,
-    /// Possibly old.
+    /// Possibly stale.
     Stale,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct ListResponse {
     /// The log index at which the list was current.
     pub(crate) log_index: Option<HeaderValue>,
     pub(crate) cluster: Option<Arc<str>>,
-    /// Whether the catalog marked it as possibly old.
+    /// Whether the catalog marked it as possibly stale.
     pub(crate) stale: bool,
 }
 
@@ -81,8 +81,8 @@ pub(crate) struct CatalogClient {
 }
 
 impl CatalogClient {
-    /// Creates the client, and returns it with the queue of lookups that the task of the link must send. `patience` is
-    /// how long a lookup waits for its first source before it asks the other one too.
+    /// Creates the client, and returns it with the queue of lookups that the link task must send. `patience` is how
+    /// long a lookup waits for its first source before it asks the other one too.
     pub(crate) fn new(
         caller: Caller,
         address: Address,
@@ -100,12 +100,12 @@ impl CatalogClient {
         self.routing.lock()
     }
 
-    /// Whether the client or the configuration accepts old values.
+    /// Whether the client or the configuration accepts stale values.
     pub(crate) fn accepts_stale(&self, consistency: Consistency) -> bool {
         consistency == Consistency::Stale || self.fallback == ReadConsistency::StaleOk
     }
 
-    /// Fetches one stock over the link. Returns the stock, and whether it may be old.
+    /// Fetches one stock over the link. Returns the stock, and whether it may be stale.
     ///
     /// # Errors
     /// `stock_not_found`, `no_leader` or `catalog_unavailable`.
@@ -126,8 +126,8 @@ impl CatalogClient {
         let stale = match (consistency, reading.serving.check()) {
             (Consistency::Stale, _) => reading.check_has_stocks().map(|()| true)?,
             (Consistency::Current, Ok(())) => false,
-            // An old value is acceptable, but an old "not found" is not, because the stock may have been listed since.
-            // That case fails below, so that the leader is asked.
+            // A stale value is acceptable, but a stale "not found" is not, because the stock may have been listed
+            // since. That case fails below, so that the leader is asked.
             (Consistency::Current, Err(_)) if self.accepts_stale(consistency) && reading.value.is_some() => true,
             (Consistency::Current, Err(error)) => return Err(error),
         };
@@ -135,7 +135,7 @@ impl CatalogClient {
     }
 
     /// Fetches a page of stocks over HTTP, or all stocks if `page` is `None`. If the catalog has no current values and
-    /// old ones are acceptable, asks again for those.
+    /// stale ones are acceptable, asks again for those.
     pub(crate) async fn stocks(
         &self,
         page: Option<&StockPage>,
@@ -144,7 +144,7 @@ impl CatalogClient {
     ) -> Result<ListResponse, ApiError> {
         let path = page.map_or_else(|| "/stocks".to_owned(), StockPage::path);
         let stale_path = format!("{path}{}consistency=stale", if page.is_some() { '&' } else { '?' });
-        // This only creates the future. The request for old values is sent only if it is awaited below.
+        // This only creates the future. The request for stale values is sent only if it is awaited below.
         let stale = self.get(&stale_path, id);
         let (head, body) = match consistency {
             Consistency::Stale => stale.await?,
@@ -208,7 +208,7 @@ pub(crate) fn not_found() -> ApiError {
     ApiError { outcome: None, ..Rejection::StockNotFound.into() }
 }
 
-/// Whether the catalog has marked its response as possibly old, with the header `X-Consistency: stale`.
+/// Whether the catalog has marked its response as possibly stale, with the header `X-Consistency: stale`.
 fn is_stale(head: &HeaderMap) -> bool {
     head.get(headers::CONSISTENCY).is_some_and(|value| value == "stale")
 }

@@ -1,5 +1,5 @@
-//! Lookups while the catalog is down, cut off or slow. The order leader has all stocks, too, and confirms its responses with a
-//! quorum, like order reads.
+//! Lookups while the catalog is down, cut off or slow. The order leader also has all stocks and confirms its responses
+//! with a quorum, like order reads.
 
 use std::{collections::BTreeMap, future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
 
@@ -23,10 +23,10 @@ use crate::{
     },
 };
 
-/// How long a list waits for a catalog that still answers renewals, before the leader is asked too. A long list takes
-/// even a healthy catalog seconds, and should not burden the leader as well.
+/// How long a list waits for a catalog that still responds to renewals, before the leader is asked too. A long list
+/// takes even a healthy catalog seconds, and should not burden the leader as well.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
-/// The time limit for each read from the leader. It is long enough for an election.
+/// The timeout for each read from the leader. It is long enough for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Lookups {
@@ -41,7 +41,7 @@ impl Lookups {
         name: StockName,
         consistency: Consistency,
     ) -> Result<LookupResult, ApiError> {
-        // While the cache has a lease, an answer from the catalog is worth some waiting, because it fills the cache.
+        // While the cache has a lease, the catalog's response is worth waiting for, because it fills the cache.
         let need = if self.catalog.accepts_stale(consistency) {
             Need::Any
         } else if self.leased_until().is_some() {
@@ -113,8 +113,8 @@ impl Lookups {
     }
 }
 
-/// Reads from the source `first`. If that fails, or has not answered when `patience` completes, reads from the other
-/// source too. Returns the first real answer.
+/// Reads from the source `first`. If that fails, or has not responded when `patience` completes, reads from the other
+/// source too. Returns the first definitive result.
 ///
 /// # Errors
 /// `stock_not_found`, or the catalog's error if neither can respond.
@@ -148,7 +148,7 @@ async fn catalog_or_leader<T>(
     }
 }
 
-/// Whether a source has answered the lookup. "Stock not found" is an answer, so the other source need not be asked.
+/// Whether a source returned a definitive result. "Stock not found" is one, so the other source need not be asked.
 fn is_response<T>(result: &Result<T, ApiError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::StockNotFound)
 }
@@ -159,7 +159,7 @@ pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q
 }
 
 fn no_answer() -> ApiError {
-    ApiError::new(ErrorKind::NoLeader, "the order leader does not answer")
+    ApiError::new(ErrorKind::NoLeader, "the order leader does not respond")
 }
 
 /// Reads one stock from the leader. The result does not enter the cache.
@@ -185,7 +185,7 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
     let by_name = |page: Page<Stock>| page.items.into_iter().map(|stock| (stock.name, stock));
     let mut page = read(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;
     if page.items.is_empty() {
-        // An empty list is treated as no answer, because in a new cluster the catalog is about to list the initial
+        // An empty list is treated as a failure, because in a new cluster the catalog is about to list the initial
         // stocks.
         return Err(no_answer());
     }

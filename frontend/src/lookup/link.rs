@@ -88,7 +88,7 @@ impl LinkTask {
     /// Renews the lease, sends the queued lookups, and handles the catalog's messages, until the link closes.
     ///
     /// A frontend that has not found a leader yet cannot tell whether the catalog belongs to its cluster. It then uses
-    /// the link without a cache, so that clients can at least get old values. As soon as the cluster is known, this
+    /// the link without a cache, so that clients can at least get stale values. As soon as the cluster is known, this
     /// function returns, and the caller opens a new link.
     async fn serve(&mut self, link: &mut CatalogLink, knows_cluster: bool) {
         let lookups = &self.lookups;
@@ -105,7 +105,7 @@ impl LinkTask {
                 _ = renewals.tick() => {
                     if lookups.leased_until().is_some() != was_leased {
                         was_leased = !was_leased;
-                        tracing::info!("the cache's lease {}", if was_leased { "began" } else { "ended" });
+                        tracing::info!("the cache's lease {}", if was_leased { "started" } else { "ended" });
                     }
                     // The lease counts from before the request is sent, so it ends here before it ends for the catalog.
                     let now = lookups.clock.now();
@@ -134,7 +134,7 @@ impl LinkTask {
                         (self.on_change)();
                     }
                     Some((CatalogToFrontend::Fetched(readings), _)) => {
-                        // The catalog answers messages in order, so this reply belongs to the oldest one in flight.
+                        // The catalog responds in order, so this reply belongs to the oldest one in flight.
                         let Some((fetches, _span)) = in_flight.pop_front() else { return };
                         for (lookup, reading) in fetches.into_iter().zip(readings) {
                             match reading.serving {
@@ -191,7 +191,7 @@ fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Sto
         _ => {}
     }
     let Reading { index, cacheable, serving, .. } = *reading;
-    // Sending fails if the client has disconnected or the leader has answered first. Both are harmless.
+    // Sending fails if the client has disconnected or the leader responded first. Both are harmless.
     let _ = queued.reply.send(Reading { value: response, index, cacheable, serving });
 }
 

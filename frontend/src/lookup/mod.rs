@@ -1,10 +1,10 @@
-//! Answers lookups of stocks, from the cache, the catalog or the leader.
+//! Serves stock lookups from the cache, the catalog or the leader.
 //!
-//! Most requests are lookups, so they should be answered from memory. But once a trade has been acknowledged, no lookup
-//! may return the quantity from before it. Invalidations alone cannot guarantee that, because they can get lost. So the
-//! cache is used only under a *lease*: a permission from the catalog that lasts a short time and is renewed constantly.
-//! A trade is acknowledged only when every cache that may have the stock has dropped it or has lost its lease
-//! (`docs/internals/leases.md`).
+//! Most requests are lookups, so they should be served from memory. But they must be linearizable: once a trade is
+//! acknowledged, no lookup may return the quantity from before it. Invalidations alone cannot guarantee that, because
+//! they can get lost. So the cache is used only under a *lease*: a permission from the catalog that lasts a short time
+//! and is renewed constantly. A trade is acknowledged only when every cache that may have the stock has dropped it or
+//! has lost its lease (`docs/internals/leases.md`).
 //!
 //! # The parts
 //!
@@ -13,13 +13,13 @@
 //!   `catalog_client.rs` queues the misses for it, and fetches lists over HTTP.
 //! - `fallback.rs` reads from the leader when the catalog is down or slow, and `routing.rs` chooses which of the two to
 //!   ask first.
-//! - `cache_log.rs` writes the names of the cached stocks to a file, for people who watch the cache.
+//! - `cache_log.rs` writes the names of the cached stocks to a file for inspection.
 //!
 //! # Invariants
 //!
 //! - A lookup checks the lease and reads the entry under one lock.
-//! - Only the task of the link adds entries, in the order of the catalog's messages. So a slow response cannot put an
-//!   old quantity back.
+//! - Only the link task adds entries, in the order of the catalog's messages. So a slow response cannot put an old
+//!   quantity back.
 //! - When the link closes, the cache is emptied and its lease ends, because an invalidation may have been lost.
 //!
 //! # Example
@@ -30,10 +30,10 @@
 //! somebody buys 3       the catalog sends an invalidation; the cache drops 100, acknowledges, and receives 97
 //! lookup of GameStart   hit: 97
 //! the catalog crashes   the link closes, and the cache is emptied
-//! lookup of GameStart   bypass: the leader answers 97
+//! lookup of GameStart   bypass: the leader returns 97
 //! ```
 //!
-//! Begin with [`cache::Cache`], and then read `LinkTask::serve` in `link.rs`.
+//! Start with [`cache::Cache`], then read `LinkTask::serve` in `link.rs`.
 
 pub mod cache;
 pub(crate) mod cache_log;
@@ -85,11 +85,11 @@ impl CacheStatus {
 pub(crate) struct LookupResult {
     pub(crate) response: Arc<StockResponse>,
     pub(crate) cache_status: CacheStatus,
-    /// Whether the catalog marked it as possibly old.
+    /// Whether the catalog marked it as possibly stale.
     pub(crate) stale: bool,
 }
 
-/// The cache behind its lock, and the client for the catalog, which answers when the cache cannot.
+/// The cache behind its lock, and the client for the catalog, which serves what the cache cannot.
 #[derive(Debug)]
 pub(crate) struct Lookups {
     /// Never locked across an await. Only the task of the [`link`] adds entries and leases.

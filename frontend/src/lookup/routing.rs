@@ -1,4 +1,4 @@
-//! Decides whether a lookup asks the catalog or the leader first. Without I/O.
+//! Decides whether a lookup asks the catalog or the leader first. Does no I/O.
 //!
 //! The frontend constantly asks the catalog to renew its lease. The responses show whether the catalog is up and how
 //! fast it is, so no client has to wait to find that out. Both sources return current values, so a wrong choice only
@@ -26,9 +26,9 @@ pub(crate) enum Source {
 /// What a lookup wants from the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Any value, even an old one.
+    /// Any value, even a stale one.
     Any,
-    /// A current value that is worth some waiting: it fills the cache, or the leader would need many reads for it.
+    /// A current value that is worth waiting for: it fills the cache, or the leader would need many reads for it.
     Current,
     /// A current value that the leader can give just as well.
     Quickest,
@@ -81,7 +81,7 @@ impl Routing {
     /// Records the catalog's response to the renewal that was sent at `asked_at`.
     pub(crate) fn responded(&mut self, asked_at: MonotonicTime, serving: Serving, now: MonotonicTime) {
         self.connection = Connection::Open(serving);
-        // The catalog answers in order, so all renewals up to this one are settled.
+        // The catalog responds in order, so all renewals up to this one are settled.
         self.unanswered.retain(|sent_at| *sent_at > asked_at);
         self.catalog_times = [now.since(asked_at), self.catalog_times[0]];
     }
@@ -113,7 +113,7 @@ impl Routing {
     }
 
     /// Chooses the source that a lookup asks first. That is the leader if the catalog is silent, or lacks the current
-    /// values that the lookup needs. A lookup that only wants the quickest answer also goes to the leader if the
+    /// values that the lookup needs. A lookup that only wants the fastest response also goes to the leader if the
     /// catalog is slow and takes more than twice as long.
     pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {
         if self.is_silent(now) || (self.is_outdated() && need != Need::Any) {

@@ -2,16 +2,16 @@
 //!
 //! A thousand clients may follow the same events, and must not cause a thousand reads at the leader. So one [`poller`]
 //! reads new events from the leader into a [`ring`] buffer, and every [`subscription`] sends them from there. A
-//! subscription that is further behind than the buffer reaches reads pages from the leader, until it has caught up.
-//! Without subscriptions, nothing is read.
+//! subscription that falls behind the buffer reads pages from the leader until it catches up. Without subscriptions,
+//! nothing is read.
 //!
 //! A client's position is its *cursor*: the number of the last order or event that it has received, and the cluster
 //! that issued this number.
 //!
 //! # Invariants
 //!
-//! - A stream has no gaps and no repetitions, also across a failover. If the cluster was restored or set back, the
-//!   event `reset` says so, and the stream starts from the beginning.
+//! - A stream has no gaps or duplicates, even across a failover. If the cluster was restored or rolled back, the
+//!   `reset` event says so, and the stream starts from the beginning.
 //! - All reads go through the gateway, so an event is sent only after it is released: no lookup can return the stock
 //!   from before it any more.
 //! - A keep-alive comment means that the leader has confirmed that nothing has happened. A stream that gets no such
@@ -23,7 +23,7 @@
 //! that it is behind, and reads the orders 4,901 to 5,156 from the leader. Order 5,157 is in the buffer, so from there
 //! on the client costs the leader nothing.
 //!
-//! Begin with `Subscription::next` in [`subscription`].
+//! Start with `Subscription::next` in [`subscription`].
 
 mod poller;
 mod ring;
@@ -51,7 +51,7 @@ pub(crate) use self::{
 };
 use crate::{gateway::Gateway, metrics};
 
-/// The default limit for streams that are open at the same time.
+/// The default limit for concurrent streams.
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.
 const PAGE_READS_MAX: usize = 4;

@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Streams {
-    /// Polls the leader while there are subscriptions. Never ends.
+    /// Polls the leader while there are subscriptions. Runs forever.
     pub(crate) async fn run_poller(&self) -> Infallible {
         loop {
             self.wakeup.notified().await;
@@ -44,13 +44,15 @@ impl Streams {
             ring.rollbacks = rollbacks;
             self.ring.send_replace(Some(ring));
             self.follow(start).await;
-            tracing::error!("the leader lacks events that it has sent before; the replicas were set back to old disks");
+            tracing::error!(
+                "the leader is missing events that it sent earlier; the replicas were set back to old disks"
+            );
             rollbacks += 1;
         }
     }
 
     /// Keeps reading the events after `start` into the buffer. Returns only if the leader no longer has the last event
-    /// that was read, which means that the replicas were set back to old disks.
+    /// that was read, which means that the replicas were rolled back to old disks.
     async fn follow(&self, start: FoundEvents) {
         let mut last = start.end.events;
         let mut last_time = start.previous_time;
@@ -93,7 +95,7 @@ impl Streams {
         }
     }
 
-    /// Asks the leader for the position of its newest event, and retries until it answers.
+    /// Asks the leader for the position of its newest event, and retries until it responds.
     async fn wait_for_end(&self) -> FoundEvents {
         loop {
             match self.end().await {

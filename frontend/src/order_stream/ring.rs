@@ -66,7 +66,7 @@ struct Buffered {
 /// An event as each kind of reader sees it. The first reader serializes it for all others.
 #[derive(Debug, Default)]
 struct Serialized {
-    /// The form for readers with the token that has caused the event.
+    /// The form for readers with the token that caused the event.
     own: OnceLock<Bytes>,
     /// The form for other readers that may not see all accounts.
     restricted: OnceLock<Bytes>,
@@ -103,7 +103,7 @@ pub(super) struct Ring {
     weight: usize,
     /// The time of the last read after which the buffer had all events of the leader.
     pub(super) current_at: Option<Instant>,
-    /// How often the poller has found that the replicas were set back, and has begun a new buffer.
+    /// How often the poller has found that the replicas were rolled back, and has begun a new buffer.
     pub(super) rollbacks: u64,
 }
 
@@ -198,7 +198,7 @@ pub(super) fn chunk_of(
     chunk(last, cluster.as_ref(), &events, filter)
 }
 
-/// Builds the event `start`, with which a stream begins. It gives the client a cursor, so that a client that reconnects
+/// Builds the `start` event, with which a stream starts. It gives the client a cursor, so that a client that reconnects
 /// before the first order misses nothing.
 ///
 /// The event has data, because some libraries forget the id of an event without data. It omits the optional space after
@@ -208,7 +208,7 @@ pub(super) fn start(cursor: &ClusterNumber) -> Chunk {
     Chunk { bytes: format!("event: start\nid: {cursor}\ndata:{data}\n\n").into(), last: cursor.number, count: 0 }
 }
 
-/// Builds the event `reset`. It tells the client to discard what it has received, because the stream starts again from
+/// Builds the `reset` event. It tells the client to discard what it has received, because the stream starts again from
 /// the cluster's first order or event.
 pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
     let data = json!({ "cluster_id": cluster.as_deref(), "message": message });

@@ -33,7 +33,7 @@ pub(crate) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Bytes = Bytes::from_static(b": keep-alive\n\n");
 /// A stream ends if it could not learn for this long whether anything has happened. A failover takes far less.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
-/// Pause after a failed read.
+/// Backoff after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state of one client's stream.
@@ -156,8 +156,8 @@ impl Subscription {
             let found = self.streams.gateway.query(query).await.ok()?;
             return Some(chunk_of(found.next.unwrap_or(found.end.events), cluster, found.events, &self.filter));
         }
-        // For a single account, first try the leader's index of orders. The client's last order can be millions of
-        // orders ago, and the index skips those of other accounts.
+        // For a single account, first try the leader's order index. The client's last order can be millions of orders
+        // ago, and the index skips those of other accounts.
         if self.filter.account != AccountFilter::Any {
             let account = self.filter.account.clone();
             let query = FindOrders {
@@ -192,7 +192,7 @@ impl Subscription {
     }
 }
 
-/// Returns the event with which a stream begins. `end` is the number of the leader's newest order or event. The result
+/// Returns the event with which a stream starts. `end` is the number of the leader's newest order or event. The result
 /// is `start`, unless the client's cursor may come from another cluster or lies beyond `end`. Then it is `reset`, and
 /// the client gets everything from the beginning.
 pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
@@ -216,7 +216,7 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
 }
 
 impl Drop for Subscription {
-    /// Lowers the metric that counts the open streams.
+    /// Decrements the gauge of open streams.
     fn drop(&mut self) {
         self.streams.open.decrement(1);
     }

@@ -187,7 +187,7 @@ async fn invalid_http_requests_are_rejected_and_execute_no_trade() {
     let length = body.len();
     let head = "POST /orders HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n";
     let long_header = format!("GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "x".repeat(17_000));
-    // The HTTP library answers some of these itself, without a body.
+    // The HTTP library responds to some of these itself, without a body.
     let cases = [
         (format!("{head}content-length: {length}\r\ncontent-length: 3\r\n\r\n{body}"), 400, "content-length: 0"),
         (format!("{head}content-length: -1\r\n\r\n{body}"), 400, "content-length: 0"),

@@ -1,4 +1,4 @@
-//! Legacy request forms. Their answers are compared literally.
+//! Legacy request forms. Their responses are compared literally.
 
 use crate::fakes::{Answer, BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, bazaar, send};
 

@@ -131,7 +131,7 @@ async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
     bazaar.shared.world().lost_answers = 1;
     bazaar.shared.world().before_read = |world, _| world.orders.clear();
     let answer = bazaar.post("/orders", TRADE).await;
-    answer.assert_error(500, "internal", "the leader does not return an accepted order");
+    answer.assert_error(500, "internal", "the leader did not return an accepted order");
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
 }
 

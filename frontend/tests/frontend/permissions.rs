@@ -164,7 +164,7 @@ fn writes() -> Vec<Case> {
     let lines = |first, last, more| format!(r#"{{"lines":[{},{}]{more}}}"#, line(first), line(last));
     let seconds = r#","hold_seconds":60"#;
     let reprice = || r#"{"action":"reprice","name":"GameStart","price":0.01}"#.to_owned();
-    // The fake leader answers everything but trades with 422.
+    // The fake leader responds to everything but trades with 422.
     let cases: [(&str, String, &[Need], u16); 29] = [
         ("/orders", line(""), &[Trade], 200),
         ("/orders", line(r#","limit_price":99"#), &[Trade], 200),

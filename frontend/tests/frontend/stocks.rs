@@ -57,7 +57,7 @@ async fn an_unknown_stock_is_404_and_not_cached() {
 #[tokio::test]
 async fn a_cache_of_size_0_is_bypassed_and_requests_no_lease() {
     let bazaar = bazaar_with("cache_size = 0").await;
-    // Without a cache, the quicker source answers. On a busy machine, that could be the leader.
+    // Without a cache, the faster source responds. On a busy machine, that could be the leader.
     bazaar.shared.world().is_overloaded = true;
     for _ in 0..2 {
         assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "bypass");

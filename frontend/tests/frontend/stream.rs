@@ -66,7 +66,7 @@ impl Follower {
         }
     }
 
-    /// Checks that the stream begins with the event `reset`, for this reason.
+    /// Checks that the stream starts with the `reset` event, for this reason.
     async fn expect_reset(&mut self, reason: &str) {
         let block = self.block().await;
         assert!(block.starts_with("event: reset\nid: 0@restored-1\ndata: ") && block.contains(reason), "{block}");
@@ -196,8 +196,8 @@ async fn orders_from_other_frontends_are_streamed() {
     assert_eq!(follower.next().await.data["key"], "elsewhere");
 }
 
-/// Each way in which a stream reads old items: its path, whether it follows one account, and whether the leader's index
-/// of orders is usable.
+/// Each way in which a stream reads old items: its path, whether it follows one account, and whether the leader's order
+/// index is usable.
 const WAYS: [(&str, bool, bool); 5] = [
     ("/orders/stream", false, true),
     ("/orders/stream", true, true),
@@ -357,7 +357,7 @@ async fn without_streams_no_orders_are_read() {
     // Under `cargo test`, this also waits for the streams of other tests.
     let is_gone = || async { (metric(&bazaar, OPEN).await == 0).then_some(()) };
     wait_until("the stream has ended", is_gone).await.unwrap();
-    // Earlier reads are answered before this one.
+    // Earlier reads are served before this one.
     assert_eq!(bazaar.get("/orders/1").await.status, 200);
     let before = bazaar.shared.world().queries.len();
     // A new order does not cause a read without a stream.

@@ -6,7 +6,7 @@
 //! | situation | source | module | result |
 //! |---|---|---|---|
 //! | One replica's state is corrupt. | another replica's state | `replacement.rs` | the same cluster |
-//! | Most replicas are lost for good. | the remaining data directories | [`recover`] | a new cluster |
+//! | Most replicas are permanently lost. | the remaining data directories | [`recover`] | a new cluster |
 //! | All data is lost. | a backup file | [`restore`] | a new cluster |
 //!
 //! All three rely on one fact: a state holds only committed entries, so any intact copy is correct up to its log index.
@@ -21,12 +21,12 @@
 //!
 //! # Invariants
 //!
-//! - A restore and a recovery never change their sources, which may be the last copies.
+//! - Restore and recovery never modify their sources, which may be the last copies.
 //! - The orders in a backup, a fetched state or a recovered state are checked against their digest before use.
 //! - The result is built in a draft directory, and gets its final name only when it is complete and durable.
 //! - A new cluster has a new id. A surviving replica of the old cluster therefore cannot mix its log with the new one.
 //!
-//! Begin with [`restore::restore`]. A recovery ends with the same steps.
+//! Start with [`restore::restore`]. A recovery ends with the same steps.
 
 pub mod recover;
 pub(crate) mod replacement;

@@ -1,7 +1,7 @@
 //! Fetches the state of another replica, to replace a corrupt one.
 //!
-//! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same cluster
-//! is right, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
+//! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same
+//! cluster is correct, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ pub(crate) const STATE_PATH: &str = "/admin/state";
 /// The directory in which a replacement is built, until it is complete and verified.
 const DRAFT_DIRECTORY: &str = "replacement.partial";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for another replica to begin sending. It is long, because that replica first reads its whole state.
+/// How long to wait for another replica to start sending. It is long, because that replica first reads its whole state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// After a replica has refused, it is asked again after this pause, as long as some other replica has not responded.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -108,11 +108,11 @@ pub(crate) async fn obtain(
     }
     discard(data).await?;
     let refusals: Vec<String> = refusals.into_values().collect();
-    bail!("the repair waits for an intact state from another replica ({})", refusals.join(", "))
+    bail!("the repair is waiting for an intact state from another replica ({})", refusals.join(", "))
 }
 
 /// Builds a replacement from this replica's own files, when [`obtain`] has failed. It copies an intact checkpoint that
-/// includes every entry that `log` has purged. Without one, an empty state will do if the log still begins at index 0.
+/// includes every entry that `log` has purged. Without one, an empty state will do if the log still starts at index 0.
 /// Returns whether there is a replacement now. Blocks.
 pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
@@ -199,7 +199,7 @@ fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
     Ok(File::open(data)?.sync_all()?)
 }
 
-/// Fails if the fetched state `draft` has other orders than this replica's corrupt state. The others may have lost
+/// Fails if the fetched state `draft` has different orders from this replica's corrupt state. The others may have lost
 /// orders, and then the corrupt files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);

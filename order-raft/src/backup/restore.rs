@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// More baskets than a cluster can create in a millisecond. A restored cluster begins its basket ids at the current
+/// More baskets than a cluster can create in a millisecond. A restored cluster starts its basket ids at the current
 /// Unix time in milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers
 /// until the year 2255.
 const BASKETS_PER_MS_MAX: u64 = 1_000;
@@ -73,7 +73,7 @@ pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Resu
         manifest.data_format
     );
     let db = StateDb::open_read_only(&unpacked.path)?;
-    let Some(last_applied) = db.position()?.last_applied else { bail!("corrupt: it names no log entry") };
+    let Some(last_applied) = db.position()?.last_applied else { bail!("corrupt: it has no log position") };
     let term = last_applied.leader_id.term;
     let index = last_applied.index;
     ensure!(
@@ -94,7 +94,7 @@ pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Resu
     Ok(())
 }
 
-/// The membership of the new cluster, as if the last entry of the backup had set it. The new log begins after that
+/// The membership of the new cluster, as if the last entry of the backup had set it. The new log starts after that
 /// entry.
 fn initial_membership(config: &ClusterConfig, last_applied: LogId) -> StoredMembership {
     let members = initial_members(config);
@@ -103,7 +103,7 @@ fn initial_membership(config: &ClusterConfig, last_applied: LogId) -> StoredMemb
     StoredMembership::new(Some(last_applied), membership)
 }
 
-/// The name of a replica's data directory inside the directory of the new cluster.
+/// The name of a replica's data directory within the new cluster's directory.
 fn replica_directory(replica: ReplicaId) -> String {
     format!("replica-{replica}")
 }
@@ -183,8 +183,8 @@ impl DraftDir {
     pub(super) fn create_cluster(self, from_cluster_id: String, config: &ClusterConfig) -> Result<Restored> {
         let state = self.state();
         let db = StateDb::open(&state.path, Faults::new(None))?;
-        let last = db.position()?.last_applied.context("the state names no log entry")?;
-        // Loading also checks that this program supports the version of the data.
+        let last = db.position()?.last_applied.context("the state has no log position")?;
+        // Loading also checks that this binary supports the version of the data.
         let AppliedState { totals, last_basket, .. } = db.load()?;
         // Clients may still have the ids of baskets that were made after the backup, and must not confirm a stranger's basket
         // with them. The time is beyond the ids of every earlier cluster, also of one from this same backup.

@@ -1,4 +1,4 @@
-//! Lets the leader answer a trade as soon as it is applied, without I/O (lease rule R12, ADR 0028).
+//! Lets the leader acknowledge a trade as soon as it is applied, without I/O (lease rule R12, ADR 0028).
 //!
 //! Publishing a change takes two round trips: one to the catalog, and one from there to the caches. So the leader
 //! *announces* the stocks of an entry when it appends the entry, and both round trips pass while the followers store

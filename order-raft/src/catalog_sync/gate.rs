@@ -144,7 +144,7 @@ impl Gate {
         self.clock.instant(time).into()
     }
 
-    /// Waits until `index` is released, so that a read that shows the entries up to `index` may be answered.
+    /// Waits until `index` is released, so that a read that shows the entries up to `index` may be served.
     ///
     /// # Errors
     /// If this replica does not lead, or stops leading while waiting.

@@ -44,7 +44,7 @@ struct Known {
     /// A second catalog whose link was rejected: its incarnation, and until when it is assumed to be running.
     rival: Option<(u64, MonotonicTime)>,
     /// Until this time, the status reports that the catalog loses contact. A gap in its lease requests extends the
-    /// time, so that operators also see a link that fails only now and then.
+    /// time, so that operators also see a link that fails intermittently.
     interrupted_until: MonotonicTime,
     /// The moving average of the time from proposing an entry to applying it; `None` before the first proposal.
     commit_time: Option<Duration>,
@@ -90,11 +90,12 @@ impl CatalogHolder {
             // that has only restarted loses nothing by this wait: after a start, it must stay silent for the length of
             // a lease anyway (lease rule R6).
             known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
-            let text = "another catalog was connected less than a lease ago; if this lasts, stop one of them";
+            let text = "another catalog was connected less than a lease ago; if this persists, stop one of them";
             return Err(ApiError::new(ErrorKind::Overloaded, text));
         }
         let sender = link.sender();
-        let busy = |_| ApiError::new(ErrorKind::Overloaded, "this replica takes no connection right now; try again");
+        let busy =
+            |_| ApiError::new(ErrorKind::Overloaded, "this replica cannot accept a connection right now; try again");
         self.links.try_send(link).map_err(busy)?;
         if let Some(replaced) = known.link.replace(sender) {
             replaced.close();

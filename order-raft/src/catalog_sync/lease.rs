@@ -1,8 +1,8 @@
-//! Decides when an applied entry may be answered. This is the leader's side of the leases, without I/O. The [parent
+//! Decides when an applied entry may be acknowledged. This is the leader's side of the leases, without I/O. The [parent
 //! module](super) explains the terms, and the rules R1 to R5 that the comments cite.
 //!
-//! A trade is answered only when no frontend can show the old quantity any more: the catalog has reported the entry as
-//! exposed or has confirmed its announcement, or every lease that allows the old value has expired.
+//! A trade is acknowledged only when no frontend can show the old quantity any more: the catalog has reported the entry
+//! as exposed or has confirmed its announcement, or every lease that allows the old value has expired.
 //!
 //! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
 //! Cache Consistency" (1989), section 2. `docs/internals/leases.md` lists our rules.
@@ -110,7 +110,7 @@ impl Release {
     /// Records the catalog's report that it has exposed all entries up to `index`: no cache has older values (R8).
     pub fn exposed(&mut self, index: u64) {
         // Keep the highest report, although a catalog that lost writes in a crash reports less than before. That
-        // catalog cannot show its older stocks: after a restart it answers no lookups until its old leases have ended
+        // catalog cannot show its older stocks: after a restart it serves no lookups until its old leases have ended
         // (lease rule R6), and it may use a new lease only after it has caught up to that lease's floor (R2).
         self.exposed = self.exposed.max(index);
     }

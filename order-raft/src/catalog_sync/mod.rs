@@ -1,14 +1,14 @@
 //! Keeps the catalog up to date, and holds back responses until no cache can contradict them.
 //!
-//! Lookups are answered from copies of the stocks, in the catalog and in the frontends. Once a client has been told
-//! that its trade succeeded, no copy may show the quantity from before. The leader could wait for the catalog to
-//! report each change as done, but then all trading would stop while the catalog is down.
+//! Lookups are served from copies of the stocks, in the catalog and in the frontends. Once a client has been told that
+//! its trade succeeded, no copy may show the old quantity. The leader could wait for the catalog to report each change
+//! as done, but then all trading would stop while the catalog is down.
 //!
-//! *Leases* solve this. The catalog may answer lookups only while it holds a lease from the leader, which lasts at most
-//! one *TTL* (a second) and is renewed all the time. So the leader has two ways to *release* an entry, that is,
-//! to allow its responses. Either the catalog reports the entry as *exposed*, which means that no cache has older
-//! values, or the leader waits until the catalog's lease has ended. An *announcement* lets the caches drop the old
-//! values early, so that the leader need not wait for the exposure.
+//! *Leases* solve this. The catalog may serve lookups only while it holds a lease from the leader, which lasts at most
+//! one *TTL* (a second) and is renewed continuously. So the leader has two ways to *release* an entry, that is, to
+//! allow its responses. Either the catalog reports the entry as *exposed*, which means that no cache has older values,
+//! or the leader waits until the catalog's lease expires. An *announcement* lets the caches drop the old values early,
+//! so that the leader need not wait for the exposure.
 //!
 //! # The parts
 //!
@@ -24,8 +24,8 @@
 //! The catalog holds a lease with the *floor* 41: it may use the lease only once it has exposed entry 41. The leader
 //! now applies entry 42, which lowers a stock from 100 to 97, and sends the change to the catalog.
 //!
-//! - Usually the catalog invalidates the caches, and replies that it has exposed 42. The leader answers the client.
-//! - If the catalog is silent, it may still be showing 100. The leader answers when the lease has ended. Every later
+//! - Usually the catalog invalidates the caches, and replies that it has exposed 42. The leader responds to the client.
+//! - If the catalog is silent, it may still be showing 100. The leader responds when the lease expires. Every later
 //!   lease has a floor of at least 42, so the catalog cannot show 100 again.
 //!
 //! # Invariants
@@ -38,11 +38,11 @@
 //! - R4: a new leader releases nothing by time until the leases of earlier leaders have ended.
 //! - R5: every response waits for the release of the entries that it shows. That includes reads.
 //! - R10: a catalog that delays trades gets no lease.
-//! - R11: the leader believes the catalog only if the checksum of its stocks matches the leader's own.
+//! - R11: the leader trusts the catalog only if the checksum of its stocks matches the leader's own.
 //! - R12: an entry need not be exposed if the catalog has confirmed an announcement of all stocks that it has changed.
 //! - R13: a new leader's first announcement ends those of earlier leaders.
 //!
-//! Begin with [`lease::Release::released`].
+//! Start with [`lease::Release::released`].
 
 pub mod announcer;
 pub mod gate;

@@ -1,11 +1,11 @@
-//! Decides what the leader sends to the catalog, and when (ADR 0006). Without I/O.
+//! Decides what the leader sends to the catalog, and when (ADR 0006). It does no I/O.
 //!
 //! The catalog's log position decides what is sent. The publisher asks for the position first and then sends the
 //! stocks that have changed since, or the whole inventory if it no longer knows which ones did. Committed entries never
 //! change, so nothing here depends on the term.
 //!
-//! That holds only within one log. If all replicas are set back to old disks, they use the same indexes and terms again
-//! for other entries. So the catalog's reply has a checksum of its stocks, and counts only if this replica had the same
+//! That holds only within one log. If all replicas are rolled back to old disks, they reuse indexes and terms for
+//! different entries. So the catalog's reply has a checksum of its stocks, and counts only if this replica had the same
 //! stocks at that index (lease rule R11).
 
 use bazaar_protocol::{MonotonicTime, internal::PublishReply};
@@ -60,7 +60,7 @@ enum CatalogCopy {
     Foreign,
 }
 
-/// A call to the catalog that has not been answered yet.
+/// An in-flight call to the catalog.
 #[derive(Debug, Clone, Copy)]
 struct Call {
     sent_at: MonotonicTime,
@@ -141,7 +141,7 @@ impl Publisher {
             // A copy that is not verified gets no lease, and releases no trade.
             self.caught_up = false;
             self.copy = match expected {
-                // At the same log index, the catalog has other stocks than this replica had.
+                // At the same log index, the catalog and this replica have different stocks.
                 Some(_) => CatalogCopy::Foreign,
                 None if reply.applied > self.applied => CatalogCopy::Ahead { index: reply.applied, since: now },
                 // The copy is too old to be verified, so the whole inventory must replace it.

@@ -40,7 +40,7 @@ use crate::{
 /// because the changes of one log entry are never split between batches.
 const PUBLISH_CHANGES_MAX: usize = 16_384;
 
-/// The task that serves the catalog's link: it sends changed stocks and answers requests for a lease.
+/// The task that serves the catalog's link: it sends changed stocks and handles lease requests.
 pub struct PublishTask {
     pub log: LogStore,
     pub state: Arc<ReplicatedState>,
@@ -89,8 +89,8 @@ struct Publishing {
 }
 
 impl PublishTask {
-    /// Sends changed stocks to the catalog while this replica leads, and answers the catalog's requests for a lease,
-    /// until `shutdown`. Each link that arrives on `links` replaces the previous one.
+    /// Sends changed stocks to the catalog while this replica leads, and handles the catalog's lease requests, until
+    /// `shutdown`. Each link that arrives on `links` replaces the previous one.
     pub async fn run(self, mut links: mpsc::Receiver<CatalogLink>, shutdown: CancellationToken) {
         let mut term = self.gate.watch_term();
         // This replica may lead already, so handle the current term first.

@@ -1,5 +1,4 @@
-//! The routes of the admin listener: Raft state, log, inventory, backups, snapshots, leadership transfers and
-//! membership.
+//! The admin listener's routes: Raft state, log, inventory, backups, snapshots, leadership transfers and membership.
 
 use std::{fs, io, sync::Arc, time::Instant};
 
@@ -48,7 +47,7 @@ pub(super) const LOG_ENTRIES_MAX: usize = 1_000;
 type Shared = State<Arc<Admin>>;
 
 /// Builds the routes of the admin listener. With TLS, each group admits only the kinds of processes that need it.
-/// Changes also pass the check for a token with the admin permission.
+/// Changes also pass the admin token check.
 pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     let admin = Arc::new(admin);
     let changes = OpenApiRouter::default()
@@ -346,7 +345,7 @@ async fn change_members(
     Ok(JsonResponse(Data { data: admin.node.change_members(change).await? }))
 }
 
-/// Handles `POST /admin/join` on a replica that is already a member. The leader repeats that request if the first
+/// Handles `POST /admin/join` on a replica that is already a member. The leader retries that request if the first
 /// response was lost.
 async fn join(
     State(admin): Shared,
@@ -355,8 +354,7 @@ async fn join(
     joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
 }
 
-/// Handles `POST /admin/rejoin` on the leader. A replica whose log was corrupt sends it, in order to become a member
-/// again.
+/// Handles `POST /admin/rejoin` on the leader. A replica whose log was corrupt sends it to rejoin the cluster.
 async fn rejoin(
     State(admin): Shared,
     requester: Requester,
@@ -398,7 +396,7 @@ enum BootstrapRequest {
 }
 
 /// One step of the bootstrap of a cluster (`bazaar init`)
-// `bazaar init` repeats a step if the first answer was lost.
+// `bazaar init` retries a step if the first response was lost.
 #[utoipa::path(
     post, path = "/admin/bootstrap", operation_id = "continue_bootstrap", tag = "operations",
     request_body(
@@ -438,7 +436,7 @@ async fn transfer(
     requester: Requester,
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
-    requester.log(format_args!("transfer the leadership to replica {}", body.to));
+    requester.log(format_args!("transfer leadership to replica {}", body.to));
     // The target already leads, for example because the client has repeated its request. Report success.
     if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
         return Ok(JsonResponse(Data { data: body }));

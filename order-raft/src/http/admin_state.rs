@@ -1,4 +1,4 @@
-//! The state that the handlers of the admin listener share.
+//! State shared by the admin handlers.
 
 use std::{path::PathBuf, sync::Arc};
 

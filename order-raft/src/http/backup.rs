@@ -124,10 +124,7 @@ async fn lend(
     };
     let bytes = offload(size).await.map_err(|fault| failed(&fault.into()))?;
     if bytes > request.bytes_max {
-        let text = format!(
-            "its state has {} MB; make more room on the disk of the corrupt replica",
-            bytes.div_ceil(1_000_000)
-        );
+        let text = format!("its state is {} MB; free up disk space on the corrupt replica", bytes.div_ceil(1_000_000));
         return Err(ApiFailure::new(ErrorKind::Overloaded, text));
     }
     requester.log("send the state for a repair");
@@ -171,7 +168,7 @@ fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let LastApplied { last_applied, .. } = db.position()?;
     let totals = db.totals()?;
     drop(db);
-    let last_applied = last_applied.context("the checkpoint names no log entry")?;
+    let last_applied = last_applied.context("the checkpoint has no log position")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(Manifest {
         cluster_id: source.cluster_id.clone(),
@@ -202,7 +199,7 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
         let sent = timeout(CLIENT_IDLE_TIMEOUT, chunks.send(chunk)).await;
         // `Ok(Ok(()))` means that the chunk was queued: the timeout has not expired, and the client is still there.
         if was_error || !matches!(sent, Ok(Ok(()))) {
-            tracing::warn!("a backup was not sent completely");
+            tracing::warn!("backup transfer was interrupted");
             break;
         }
     }

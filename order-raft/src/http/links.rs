@@ -89,8 +89,8 @@ struct LinkedClient {
 }
 
 impl LinkedClient {
-    /// Serves the link until it closes or the client leaves. It executes calls concurrently and answers health checks.
-    /// If `hello` asks for that, it also sends each change of this replica's status.
+    /// Serves the link until it closes or the client leaves. It executes calls concurrently and responds to health
+    /// checks. If `hello` asks for that, it also sends each change of this replica's status.
     async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
         let mut calls = FuturesUnordered::new();
         let mut status = self.node.watch_report();

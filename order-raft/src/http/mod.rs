@@ -1,29 +1,30 @@
-//! The routes of the service listener and the admin listener.
+//! The routes of the service and admin listeners.
 //!
 //! A replica has three listeners, so that each kind of caller can be given access to its own port. The peer listener
 //! carries Raft's messages, and belongs to [`crate::network`]. This module serves the other two:
 //!
-//! - The **service listener** ([`service`]) takes trades and reads. Frontends and the catalog open lasting links to it
-//!   (`links.rs`). Trades and order reads are also available as plain JSON requests.
+//! - The **service listener** ([`service`]) accepts trades and reads. Frontends and the catalog open persistent links
+//!   to it (`links.rs`). Trades and order reads are also available as plain JSON requests.
 //! - The **admin listener** ([`admin`]) shows Raft's state and the metrics (`gauges.rs`), sends backups (`backup.rs`),
-//!   and takes an operator's commands, such as a change of the members.
+//!   and accepts operator commands, such as membership changes.
 //!
-//! The handlers parse a request, check who sends it, and leave the decisions to [`crate::node`].
+//! The handlers parse a request, authorise the caller, and leave the decisions to [`crate::node`].
 //!
 //! # Example
 //!
 //! A frontend sends a batch of trades over its link. `links.rs` passes it to `service::submit`, which checks its size
 //! and hands it to the node. On the leader, the call returns one decision for each trade, once the entry is committed,
-//! applied and released. A follower returns the error `not_leader` with the leader's id, and the frontend tries there.
+//! applied and released. A follower returns the error `not_leader` with the leader's id, and the frontend retries
+//! there.
 //!
 //! # Invariants
 //!
-//! - Only a ready leader answers trades and order reads. The admin listener's views of the log and the state are local:
-//!   any replica answers them, and they may show trades that are not acknowledged yet.
+//! - Only a ready leader serves trades and order reads. The admin listener's views of the log and the state are local:
+//!   any replica serves them, and they may show trades that are not acknowledged yet.
 //! - With TLS, each group of routes admits only certain kinds of processes. The `routes` functions list them.
 //! - The doc comments of handlers with `#[utoipa::path]` are published in the OpenAPI description.
 //!
-//! Begin with [`service::routes`], then read `LinkedClient::serve` in `links.rs`.
+//! Start with [`service::routes`], then read `LinkedClient::serve` in `links.rs`.
 
 pub mod admin;
 pub mod admin_state;

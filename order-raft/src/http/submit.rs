@@ -1,4 +1,4 @@
-//! Passes operations to the node, whether they have arrived over a link or in an HTTP request.
+//! Passes operations to the node, whether they arrived over a link or in an HTTP request.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use bazaar_shop::Operation;
 
 use crate::node::Node;
 
-/// Checks the number of operations, submits them, and logs a warning if the answer was slow.
+/// Checks the number of operations, submits them, and logs a warning if the response was slow.
 pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
     if operations.is_empty() || operations.iter().map(Operation::weight).sum::<usize>() > BATCH_TRADES_MAX {
         return Err(ApiError::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
@@ -21,9 +21,9 @@ pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Su
     let index = submitted.log_index;
     let elapsed = started.elapsed();
     if request_log::is_slow(elapsed) && request_log::may_log() {
-        tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "trades were answered slowly");
+        tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "slow response to trades");
     } else {
-        tracing::debug!(request, index, count, "trades answered");
+        tracing::debug!(request, index, count, "responded to trades");
     }
     Ok(submitted)
 }

@@ -5,7 +5,7 @@
 //! wait is skipped.
 //!
 //! Raft's own timer starts all other elections. On slow disks, the detector holds that timer back until the current
-//! election has had the time to finish.
+//! election has had time to finish.
 
 use std::{
     sync::Arc,
@@ -210,8 +210,8 @@ impl Detector {
         // `rank` is the number of voters with a higher id. Each of them gets its chance before this replica.
         let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
         let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
-        // On a narrow link, a large append can take longer than its leader goes on sending heartbeats. A successor would
-        // have to begin the same transfer again.
+        // On a narrow link, a large append can take longer than its leader goes on sending heartbeats. A successor
+        // would have to start the same transfer again.
         let received_at = report.current_leader.and_then(|leader| self.peers.get(leader).state().partly_received_at());
         let is_receiving = received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max);
         !is_receiving

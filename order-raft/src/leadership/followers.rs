@@ -1,4 +1,4 @@
-//! The leader's view of its followers: which ones do not answer, and how far each lags. Without I/O.
+//! The leader's view of its followers: which ones are unresponsive, and how far each lags. It does no I/O.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,15 +13,15 @@ const SAMPLES_MAX: usize = 4_096;
 /// Silence of this length is reported as an event. Shorter silences are common on a busy machine.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
-/// A follower stopped answering, or answers again.
+/// A follower stopped responding, or responds again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contact {
     Lost(RaftId),
-    /// The follower answers again, after a silence of this length.
+    /// The follower responds again, after a silence of this length.
     Back(RaftId, Duration),
 }
 
-/// A period in which a follower has not answered.
+/// A period in which a follower has not responded.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     since: Instant,
@@ -49,8 +49,8 @@ impl Followers {
         }
     }
 
-    /// Records for each follower whether it has answered recently. Returns the followers that have just been silent for
-    /// a second, and those that answer again after such a silence.
+    /// Records for each follower whether it has responded recently. Returns the followers that have just been silent
+    /// for a second, and those that respond again after such a silence.
     pub fn update_contacts(&mut self, followers: &[(RaftId, bool)], now: Instant) -> Vec<Contact> {
         self.silent.retain(|id, _| followers.iter().any(|(known, _)| known == id));
         let mut contacts = Vec::new();
@@ -73,7 +73,7 @@ impl Followers {
         contacts
     }
 
-    /// Whether this follower has been reported as [`Contact::Lost`], and has not answered since.
+    /// Whether this follower has been reported as [`Contact::Lost`], and has not responded since.
     pub fn is_silent(&self, follower: RaftId) -> bool {
         self.silent.get(&follower).is_some_and(|silence| silence.reported)
     }

@@ -1,5 +1,5 @@
 //! Tracks whether frontends can reach this replica. A leader behind a firewall, for example, can be connected to all
-//! replicas but to no frontend. It then transfers its leadership to a replica that a frontend can reach.
+//! replicas but to no frontend. It then transfers leadership to a replica that a frontend can reach.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::roster::Roster;
 use crate::raft::types::RaftId;
 
-/// A leader that no frontend has contacted for this long may hand over.
+/// A leader that no frontend has contacted for this long may transfer leadership.
 const SILENCE_MIN: Duration = Duration::from_millis(2 * HEALTH_CHECK_INTERVAL_MS_MAX);
 /// The wait before a transfer doubles with each transfer, up to this limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ const AVOIDED_MIN: Duration = Duration::from_secs(600);
 /// The time for which a replica is avoided doubles whenever frontends again cannot reach it, up to this limit.
 const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// Tracks contacts from frontends, and decides when a leader that none of them reaches should hand over.
+/// Tracks contacts from frontends, and decides when a leader that none of them reaches should transfer leadership.
 #[derive(Debug)]
 pub struct Frontends {
     pub roster: Roster,
@@ -35,8 +35,8 @@ pub struct Frontends {
 struct Reachability {
     /// When a frontend last contacted this replica, or when this replica last did not lead.
     heard: Instant,
-    /// A leader hands over after this time without a contact. Kept while another replica leads: otherwise, replicas
-    /// that frontends reach only now and then would hand over to each other all the time.
+    /// A leader transfers leadership after this time without a contact. Kept while another replica leads: otherwise,
+    /// replicas that frontends reach only intermittently would keep passing leadership back and forth.
     silence: Duration,
     last_transfer: Option<Instant>,
     /// A replica that offered to lead because a frontend reaches it.
@@ -83,8 +83,8 @@ impl Frontends {
         state.offer = None;
     }
 
-    /// The replica that this leader should hand over to now, if any. That requires an offer from the replica, and a
-    /// long enough time in which no frontend has reached this leader. The call uses up the offer.
+    /// The replica that this leader should transfer leadership to now, if any. That requires an offer from the replica,
+    /// and a long enough time in which no frontend has reached this leader. The call uses up the offer.
     pub fn successor(&self, now: Instant) -> Option<RaftId> {
         let mut state = self.state.lock();
         // Silence alone proves nothing: perhaps no frontend runs. An offer shows that one runs and reaches another
@@ -93,12 +93,12 @@ impl Frontends {
         if state.last_transfer.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
             state.silence = SILENCE_MIN;
         }
-        // If a frontend has reached this leader recently, do not hand over. A transfer could cut off that frontend in
-        // order to help another one.
+        // If a frontend has reached this leader recently, do not transfer leadership. A transfer could cut off that
+        // frontend in order to help another one.
         if now.saturating_duration_since(state.heard) < state.silence {
             return None;
         }
-        // Hand over, and double the silence that the next transfer requires.
+        // Transfer leadership, and double the silence that the next transfer requires.
         state.heard = now;
         state.last_transfer = Some(now);
         state.silence = (state.silence * 2).min(SILENCE_MAX);

@@ -7,9 +7,9 @@
 //! # The parts
 //!
 //! - [`detector`] runs on followers. It starts an election as soon as a majority has lost the leader.
-//! - [`frontends`] tells a leader to hand over if frontends reach only another replica.
-//! - [`preference`] tells a leader to hand over to a replica that the configuration prefers, or that is much closer to
-//!   a quorum.
+//! - [`frontends`] tells a leader to transfer leadership if frontends reach only another replica.
+//! - [`preference`] tells a leader to transfer leadership to a replica that the configuration prefers, or that is much
+//!   closer to a quorum.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
 //!
 //! The transfer itself is carried out in [`crate::node`].
@@ -25,10 +25,10 @@
 //!
 //! - This module chooses only the moment and the candidate. Raft still checks every vote, so a wrong decision costs an
 //!   election, but never an order.
-//! - Each change of leader interrupts trading. So a reason for a transfer must last for some time, and that time
-//!   doubles when attempts repeat.
+//! - Each leader change interrupts trading. So a reason for a transfer must persist for some time, which doubles with
+//!   repeated attempts.
 //!
-//! Begin with `next_action` in `detector.rs`.
+//! Start with `next_action` in `detector.rs`.
 
 pub mod detector;
 pub mod followers;

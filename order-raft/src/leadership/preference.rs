@@ -1,16 +1,16 @@
-//! Decides when a leader hands over to a replica with a higher number, if the configuration prefers that, or to one
-//! with a shorter round trip to a quorum. Without I/O.
+//! Decides when a leader transfers leadership to a replica with a higher number, if the configuration prefers that, or
+//! to one with a shorter round trip to a quorum. It does no I/O.
 
 use std::time::{Duration, Instant};
 
 use crate::raft::types::RaftId;
 
-/// A leader hands over to the preferred replica only after that replica has been healthy for this long.
+/// A leader transfers leadership to the preferred replica only after that replica has been healthy for this long.
 const HEALTHY_MIN: Duration = Duration::from_secs(3);
 /// The required time of health doubles with each failed transfer, up to this limit.
 const HEALTHY_MAX: Duration = Duration::from_secs(60);
 
-/// Decides when a leader hands over to the replica that the configuration prefers.
+/// Decides when a leader transfers leadership to the replica that the configuration prefers.
 #[derive(Debug)]
 pub struct Preference {
     /// The preferred replica, and since when it has been healthy.
@@ -27,8 +27,8 @@ impl Default for Preference {
 
 impl Preference {
     /// Records which preferred replica is healthy now, if any. Returns that replica once it has been healthy for long
-    /// enough, and the leader should then hand over. Only a leader calls this, so a later call means that the transfer
-    /// has failed, and the next wait is twice as long.
+    /// enough, and the leader should then transfer leadership. Only a leader calls this, so a later call means that the
+    /// transfer has failed, and the next wait is twice as long.
     pub fn update(&mut self, preferred: Option<RaftId>, now: Instant) -> Option<RaftId> {
         // Any interruption restarts the wait. Otherwise a replica that crashes in a loop would get the leadership after
         // each start, and take it down again.
@@ -54,9 +54,9 @@ impl Preference {
     }
 }
 
-/// A leader hands over to a follower that is closer to a quorum only after that has been so for this long. The time
-/// doubles with each transfer, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the leader's own
-/// traffic that slows its links, because then every follower looks closer.
+/// A leader transfers leadership to a follower that is closer to a quorum only after that has been so for this long.
+/// The time doubles with each transfer, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the
+/// leader's own traffic that slows its links, because then every follower looks closer.
 const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
 /// After this time without a transfer, the wait returns to [`BETTER_MIN`].
@@ -64,13 +64,13 @@ const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
 /// The minimum by which a transfer must shorten the round trip to a quorum. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
-/// Decides when a leader hands over to a follower that has a much shorter round trip to a quorum. It is kept from one
-/// term to the next, so that repeated transfers become rarer.
+/// Decides when a leader transfers leadership to a follower that has a much shorter round trip to a quorum. It is kept
+/// from one term to the next, so that repeated transfers become rarer.
 #[derive(Debug, Default)]
 pub struct Placement {
     /// Since when a follower has been much closer to a quorum, without interruption.
     better_since: Option<Instant>,
-    /// When this replica last decided to hand over, and how long it had waited before that.
+    /// When this replica last decided to transfer leadership, and how long it had waited before that.
     moved: Option<(Instant, Duration)>,
     /// The moving average of how late this process runs its timers.
     lateness: Duration,
@@ -88,8 +88,8 @@ impl Placement {
         self.better_since = None;
     }
 
-    /// Whether the leader should hand over now. `own` is its round trip to a quorum, and `theirs` is that of its best
-    /// follower. The leader's must have been more than twice as long for some time.
+    /// Whether the leader should transfer leadership now. `own` is its round trip to a quorum, and `theirs` is that of
+    /// its best follower. The leader's must have been more than twice as long for some time.
     pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
         // A busy leader measures round trips as too long, because a probe waits for its thread several times. Any
         // successor would be as busy, so four times the lateness of the timers is added to the required gain.
@@ -121,7 +121,7 @@ mod tests {
 
     const THIRD: RaftId = RaftId { replica: 3, incarnation: 0 };
 
-    /// The seconds in which a leader with these times, in milliseconds, hands over.
+    /// The seconds in which a leader with these times, in milliseconds, transfers leadership.
     fn moves(own: u64, theirs: u64, lateness: u64) -> Vec<u64> {
         let [own, theirs, lateness] = [own, theirs, lateness].map(Duration::from_millis);
         let mut placement = Placement { lateness, ..Placement::default() };

@@ -70,7 +70,7 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
     }
 }
 
-/// This replica's progress in a bootstrap. `bazaar init` reads it to begin one, or to continue an interrupted one.
+/// This replica's progress in a bootstrap. `bazaar init` reads it to start one, or to continue an interrupted one.
 pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
@@ -82,7 +82,7 @@ pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView
     }
 }
 
-/// Writes the first log entry of a new cluster, which lists its members, unless the log has been begun before. Returns
+/// Writes the first log entry of a new cluster, which lists its members, unless the log is already initialised. Returns
 /// whether the cluster is still new: this replica is one of the first members, and has no entry from any leader yet.
 /// That is also true at the first start after a restore.
 ///

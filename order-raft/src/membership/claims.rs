@@ -1,4 +1,4 @@
-//! Tells the first start of a cluster from a start after all its disks were lost (ADR 0027).
+//! Distinguishes a cluster's first start from a start after all its disks were lost (ADR 0027).
 //!
 //! A replica with an empty data directory cannot know whether a cluster has run at its address. The catalog and running
 //! frontends do know, and they name their cluster whenever they try to open a link.

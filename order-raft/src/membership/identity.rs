@@ -146,7 +146,7 @@ impl Identity {
             }
             (None, Some(wanted)) => {
                 bail!(
-                    "{data} waits to join a cluster and cannot be bootstrapped into {wanted}; start the replica \
+                    "{data} is waiting to join a cluster and cannot be bootstrapped into {wanted}; start the replica \
                      without --bootstrap"
                 )
             }
@@ -306,7 +306,7 @@ mod tests {
         let waiting = tempfile::tempdir().unwrap();
         Identity::establish(waiting.path(), 2, None).unwrap();
         let late = Identity::establish(waiting.path(), 2, Some("d")).unwrap_err().to_string();
-        assert!(late.contains("waits to join a cluster"), "{late}");
+        assert!(late.contains("is waiting to join a cluster"), "{late}");
         Identity::establish(waiting.path(), 2, None).expect("the mistake has changed nothing");
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
                     ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
                 ) =>
             {
-                obstacle = format!("the repair waits, because the leader says: {}", error.message);
+                obstacle = format!("the repair is blocked; the leader reports: {}", error.message);
             }
             Err(_) => {}
         }

@@ -1,6 +1,6 @@
-//! Who a replica is, and how the first members form a cluster.
+//! Replica identity, and how the first members form a cluster.
 //!
-//! Raft counts on each member to remember its votes and its entries. But a replica that starts with an empty data
+//! Raft relies on each member to remember its votes and its entries. But a replica that starts with an empty data
 //! directory cannot know whether it is new, or whether its disk was replaced. If it simply took its old place, it could
 //! vote twice in one term, or help to elect a leader that lacks an acknowledged order.
 //!
@@ -21,7 +21,7 @@
 //!
 //! Three replicas start with empty directories, and wait. `bazaar init` asks each one for its incarnation, and sends
 //! all of them a *plan* that names the new cluster and these three members. When all have stored the plan, it tells
-//! them to begin. Each writes the same first log entry, the list of members, and they elect a leader.
+//! them to start. Each writes the same first log entry, the list of members, and they elect a leader.
 //!
 //! Later, replica 2 loses its disk. It starts with a new incarnation, which is not in the membership, and waits again.
 //! `bazaar members replace 2` adds the new incarnation and removes the old one.
@@ -32,7 +32,7 @@
 //! - A replica agrees to at most one plan, so two runs of `bazaar init` cannot both create a cluster.
 //! - An identity that has joined a cluster never changes to another one.
 //!
-//! Begin with [`identity::Identity::establish`], then read [`bootstrap::check_step`].
+//! Start with [`identity::Identity::establish`], then read [`bootstrap::check_step`].
 
 pub mod bootstrap;
 pub(crate) mod claims;

@@ -1,7 +1,7 @@
 //! Sends log entries and heartbeats, and records which of them a follower has acknowledged.
 //!
 //! Leases and reads depend on when a follower last accepted its leader, and they use our record of that (ADR 0018).
-//! openraft's own record lacks the promises about leases, and the replies to repeated heartbeats. It only decides when
+//! openraft's own record lacks the promises about leases, and the replies to retried heartbeats. It only decides when
 //! openraft accepts writes and votes.
 //!
 //! openraft lets us merge and split its appends. But each result that we give it must be the follower's real reply to
@@ -37,7 +37,7 @@ const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// While trades go on, an append carries the commit index only once per this many bytes of entries. That is about fifty
 /// trades, which a follower applies in less time than its disk needs for a sync.
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
-/// The shortest pause before an unanswered heartbeat is repeated. Reads that arrive meanwhile share the repetition.
+/// The shortest pause before an unacknowledged heartbeat is retried. Reads that arrive meanwhile share the retry.
 const REPEAT_PAUSE_MIN: Duration = Duration::from_millis(5);
 /// How often one heartbeat is repeated at most. This limits the calls that wait for a follower whose Raft hangs.
 const REPEATS_MAX: usize = 256;
@@ -130,7 +130,7 @@ pub(super) async fn heartbeat(follower: Follower, request: Request) -> AppendIte
 /// Sends the heartbeat `request` again after each heartbeat interval, and sooner if a read asks for one. The replies go
 /// into our record of acknowledgements, and Raft never sees them.
 ///
-/// Raft sends a follower no heartbeat until the previous one is answered. Without the repetitions, a follower that is
+/// Raft sends a follower no heartbeat until the previous one is acknowledged. Without the retries, a follower that is
 /// far away or is syncing its vote would take its leader for silent, and a read would need up to two round trips.
 async fn repeat_heartbeat(follower: &Follower, request: Request) -> Infallible {
     let Follower { peers, link, .. } = follower;

@@ -1,4 +1,4 @@
-//! Sends one call to another replica, and says how a call can fail.
+//! Sends one call to another replica, and defines the call errors.
 
 use bazaar_runtime::link::LinkSender;
 use openraft::errors::{NetworkError, RPCError, Unreachable};

@@ -300,7 +300,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let began = Instant::now();
         let sent = match checked {
             // The check found the snapshot corrupt, so it is not sent. When Raft tries again, there is a new
-            // checkpoint, or this replica has handed over its leadership.
+            // checkpoint, or this replica has transferred leadership.
             Ok(Err(corruption)) => Err(PeerError::Failed(corruption.to_string())),
             _ => tokio::select! {
                 biased;
@@ -330,8 +330,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(response)
     }
 
-    /// Tells the peer that this leader is handing over, and to whom. If the peer is the successor, it starts an
-    /// election.
+    /// Tells the peer that this leader is transferring leadership, and to whom. If the peer is the successor, it starts
+    /// an election.
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,

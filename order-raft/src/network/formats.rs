@@ -1,5 +1,5 @@
-//! The formats in which replicas send Raft's requests and responses. [`crate::raft::formats`] explains why we do not
-//! send openraft's own types. The order of the fields and variants is part of each format.
+//! The wire formats of Raft's requests and responses. [`crate::raft::formats`] explains why we do not send openraft's
+//! own types. The order of the fields and variants is part of each format.
 
 use anyhow::Result;
 use openraft::raft::{
@@ -47,7 +47,7 @@ impl HasFormat for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// A follower's answer to log entries or to a heartbeat.
+/// A follower's response to log entries or to a heartbeat.
 #[derive(Serialize, Deserialize)]
 pub enum AppendResponseFormat {
     /// The follower has stored all entries of the request, so its log matches the leader's up to this entry.
@@ -130,7 +130,7 @@ impl HasFormat for VoteRequest<TypeConfig> {
     }
 }
 
-/// A voter's answer to a candidate.
+/// A voter's response to a candidate.
 #[derive(Serialize, Deserialize)]
 pub struct VoteResponseFormat {
     /// The voter's vote after it has handled the request.
@@ -182,7 +182,7 @@ impl HasFormat for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// A replica's answer to the announcement of a leadership transfer.
+/// A replica's response to the announcement of a leadership transfer.
 #[derive(Serialize, Deserialize)]
 pub enum TransferResponseFormat {
     Accepted,
@@ -228,7 +228,7 @@ impl HasFormat for TransferLeaderResponse<TypeConfig> {
     }
 }
 
-/// A follower answers a snapshot with its own vote, from which the sender learns whether it still leads.
+/// A follower responds to a snapshot with its own vote, from which the sender learns whether it still leads.
 impl HasFormat for SnapshotResponse<TypeConfig> {
     type Format = VoteFormat;
 

@@ -90,7 +90,7 @@ pub struct Appended {
     pub earlier_leases: Duration,
 }
 
-/// Begins the transfer of a snapshot: the leader that sends it, the entries that it covers, and its files.
+/// Starts a snapshot transfer: the leader that sends it, the entries that it covers, and its files.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SnapshotOffer {
     #[serde(with = "formats")]
@@ -105,7 +105,7 @@ pub struct SnapshotOffer {
 pub struct PeerStatus {
     /// The time on the sender's machine.
     pub time: Timestamp,
-    /// The newest cluster version that the sender's program can apply.
+    /// The newest cluster version that the sender's binary can apply.
     pub program_version: ClusterVersion,
     pub summary: Summary,
     /// Whether the sender cannot read some of its old data, and so should not lead.

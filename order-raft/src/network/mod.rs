@@ -1,13 +1,13 @@
 //! How replicas talk to each other. [`bazaar_runtime::link`] explains the transport; this is what travels over it.
 //!
-//! openraft decides what to send, and leaves the sending to us. Three needs shape this module. A heartbeat must not
-//! wait behind a large transfer, or the followers would elect another leader. Reads and leases need to know exactly
+//! openraft decides what to send, and leaves the sending to us. Three requirements shape this module. A heartbeat must
+//! not wait behind a large transfer, or the followers would elect another leader. Reads and leases need to know exactly
 //! when a follower last accepted its leader. And replicas must learn things about each other that Raft does not carry.
 //!
 //! # Links and messages
 //!
 //! Each replica dials each other member twice, and keeps both links open whoever leads. It sends its calls over the
-//! links that it has dialed, and answers over those that it has accepted:
+//! links that it has dialed, and responds over those that it has accepted:
 //!
 //! ```text
 //!             control: votes, heartbeats   -->
@@ -50,7 +50,7 @@
 //!        Then it passes the reply to Raft. With three replicas and the leader's own copy, entry 42 is committed.
 //! ```
 //!
-//! Begin with [`messages`]. Then follow an append from `Follower::append` in [`append`] to `Server::append` in
+//! Start with [`messages`]. Then follow an append from `Follower::append` in [`append`] to `Server::append` in
 //! `server`. `docs/internals/openraft.md` explains what we add to openraft, and why that is safe.
 
 pub mod append;

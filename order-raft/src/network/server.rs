@@ -86,7 +86,7 @@ struct Server<P> {
     on_event: OnEvent,
     /// Why this replica rejects the snapshots of a peer.
     refusals: Problems<RaftId>,
-    /// This replica's recent answers to candidates, so that a repeated answer is recorded as an event only once.
+    /// This replica's recent vote responses, so that a duplicate is recorded as an event only once.
     answers: Mutex<RecentAnswers>,
     /// The tasks that serve the accepted links, one for each link.
     links: TaskTracker,
@@ -237,8 +237,7 @@ impl<P: RaftPeer> Server<P> {
         }
     }
 
-    /// Lets Raft answer a candidate's request for a vote, and records the answer as an event unless it repeats a recent
-    /// one.
+    /// Lets Raft handle a vote request, and records the response as an event unless it repeats a recent one.
     async fn vote(&self, request: VoteRequest<TypeConfig>, ballot: Ballot) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
         let response = if ballot == Ballot::PreVote {
@@ -276,8 +275,8 @@ impl<P: RaftPeer> Server<P> {
             self.condition.heard_commit(committed.index);
         }
         // Reject new entries while the disk is full, because a failed write would end the process. This replica still
-        // votes and hears heartbeats, and catches up when it has room. The exception is the blank entry that begins a
-        // term, because a new leader cannot even answer reads until that entry is committed.
+        // votes and hears heartbeats, and catches up when it has room. The exception is the blank entry that starts a
+        // term, because a new leader cannot even serve reads until that entry is committed.
         let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
         if !request.entries.is_empty() && !begins_term && *self.condition.room.lock() == Room::Exhausted {
             return Err(anyhow!("its disk is full"));

@@ -22,7 +22,7 @@ use crate::{
 
 const PREFIX: &str = "incoming-";
 
-/// The directory in which each incoming snapshot gets a temporary directory of its own.
+/// The directory in which each incoming snapshot gets its own temporary subdirectory.
 #[derive(Debug, Clone)]
 pub struct IncomingRoot {
     path: PathBuf,

@@ -1,7 +1,7 @@
-//! Turns this replica's answers to candidates into events.
+//! Turns this replica's vote responses into events.
 //!
-//! openraft answers a candidate with yes or no, its own vote and the end of its log. The reason for a no follows from
-//! those.
+//! openraft responds to a candidate with yes or no, its own vote and the end of its log. The reason for a no follows
+//! from those.
 
 use std::{
     collections::HashMap,
@@ -17,9 +17,9 @@ use openraft::raft::{VoteRequest, VoteResponse};
 
 use crate::raft::{log_store::view::position, types::TypeConfig};
 
-/// An answer to a candidate becomes an event only if the same answer was not given within this time. A candidate asks
-/// every few seconds.
-const REPETITION_WITHIN: Duration = Duration::from_secs(60);
+/// A vote response becomes an event only if the same response was not sent within this time. A candidate asks every few
+/// seconds.
+const DEDUP_WINDOW: Duration = Duration::from_secs(60);
 
 /// What a candidate asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -30,8 +30,8 @@ pub(super) enum Ballot {
     Vote,
 }
 
-/// The parts of an answer that decide whether it repeats an earlier one. The numbers in a refusal are left out, because
-/// the log grows all the time.
+/// The parts of a response that decide whether it repeats an earlier one. The numbers in a refusal are left out,
+/// because the log grows all the time.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Answer {
     candidate: ReplicaId,
@@ -40,9 +40,9 @@ struct Answer {
     refusal: Option<Discriminant<Refusal>>,
 }
 
-/// When this replica last gave each of its recent answers to candidates. A candidate that reaches only some replicas
-/// asks for the same pre-vote again and again. If each answer became an event, these would push all other events out of
-/// the event log.
+/// When this replica last sent each of its recent vote responses. A candidate that reaches only some replicas asks for
+/// the same pre-vote repeatedly. If each response became an event, these would push all other events out of the
+/// event log.
 #[derive(Debug, Default)]
 pub(super) struct RecentAnswers {
     given_at: HashMap<Answer, Instant>,
@@ -50,7 +50,7 @@ pub(super) struct RecentAnswers {
 
 impl RecentAnswers {
     /// Records this replica's `response` to a candidate's `request`, and returns the event that describes it. Returns
-    /// `None` if the same answer was given within `REPETITION_WITHIN`.
+    /// `None` if the same response was sent within `DEDUP_WINDOW`.
     pub(super) fn note(
         &mut self,
         request: &VoteRequest<TypeConfig>,
@@ -61,7 +61,7 @@ impl RecentAnswers {
         let candidate = request.vote.leader_id.voted_for.replica;
         let term = request.vote.leader_id.term;
         let refusal = refusal(request, response);
-        self.given_at.retain(|_, given_at| now - *given_at < REPETITION_WITHIN);
+        self.given_at.retain(|_, given_at| now - *given_at < DEDUP_WINDOW);
         let answer = Answer { candidate, term, ballot, refusal: refusal.as_ref().map(discriminant) };
         if self.given_at.insert(answer, now).is_some() {
             return None;

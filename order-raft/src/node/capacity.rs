@@ -1,7 +1,7 @@
 //! Watches the resources that can run out: disk space, and the numbers of stocks and holds.
 //!
-//! All replicas store the same data, so their disks fill together. While no quorum has room, the leader refuses new
-//! writes, as etcd does under its alarm NOSPACE. The reserve on each disk pays for everything else.
+//! All replicas store the same data, so their disks fill together. While no quorum has free space, the leader rejects
+//! new writes, as etcd does under its NOSPACE alarm. The reserve on each disk covers everything else.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

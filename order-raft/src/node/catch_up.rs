@@ -1,8 +1,8 @@
 //! Records how this replica catches up after an absence: by log replay or by snapshot.
 //!
-//! Raft does the catching up, and has no moment at which it is finished. This task only observes. When the replica
-//! returns, it notes where the log ends, asks the leader for its last index, and waits until that entry is applied.
-//! The commit index in a heartbeat would not do: after a pause or a cut, the first heartbeats to arrive are old ones.
+//! Raft does the catching up, but does not signal completion. This task only observes. When the replica returns, it
+//! notes where the log ends, asks the leader for its last index, and waits until that entry is applied. The commit
+//! index in a heartbeat would not do: after a pause or a partition, the first heartbeats to arrive are old ones.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
     &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
 }
 
-/// Records one [`CaughtUp`] event for the latest call of [`Node::note_absence`], again and again.
+/// Records one [`CaughtUp`] event for the latest call of [`Node::note_absence`], in a loop.
 pub(super) async fn record(node: &Node) {
     let mut absences = node.absent_after.subscribe();
     loop {

@@ -1,9 +1,9 @@
-//! Finds out whether this replica has other orders than the rest of the cluster.
+//! Detects whether this replica's orders have diverged from the rest of the cluster.
 //!
-//! Raft makes the logs equal, but never checks what the replicas make of them. A bug or faulty memory could give one
-//! replica other orders, and nobody would notice until that replica leads. So the status that each replica sends to its
-//! peers has a [`Summary`] of its state, and each replica compares the summaries of the voters with its own state. A
-//! replica stops if it contradicts a majority. It also stops if a summary shows that it has been replaced.
+//! Raft keeps the logs identical, but never checks the result of applying them. A bug or faulty memory could give one
+//! replica different orders, and nobody would notice until that replica leads. So the status that each replica sends to
+//! its peers has a [`Summary`] of its state, and each replica compares the summaries of the voters with its own state.
+//! A replica stops if it contradicts a majority. It also stops if a summary shows that it has been replaced.
 
 use std::{
     collections::BTreeSet,

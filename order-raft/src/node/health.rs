@@ -77,11 +77,11 @@ impl Node {
         } else if !self.hears_leader() {
             Some(self.why_no_leader())
         } else if self.log.unsynced_for() > STALL_MAX {
-            Some("its disk does not complete writes".into())
+            Some("its disk is not completing writes".into())
         } else if self.condition.keeps_up() {
             None
         } else if self.condition.lacks_committed_entries() {
-            Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
+            Some("it lacks entries that the leader has committed; if this persists, check its disk and network".into())
         } else {
             // With long timeouts, a leader can be silent for many seconds before it counts as lost.
             Some("it has had no recent heartbeat from the leader".into())
@@ -97,7 +97,7 @@ impl Node {
         let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
         // If the voters that can be reached, including this one, are a majority, they can still elect a leader.
         if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
-            "this replica does not hear from a leader; an election may be in progress".into()
+            "this replica has no contact with a leader; an election may be in progress".into()
         } else {
             format!("no leader can be elected without a quorum: {}", failures.join("; "))
         }
@@ -141,7 +141,7 @@ impl Node {
             add(own, format!("replica {own} cannot create a snapshot: {problem}"));
         }
         if self.log.unsynced_for() > STALL_MAX {
-            add(own, format!("the disk of replica {own} does not complete writes"));
+            add(own, format!("the disk of replica {own} is not completing writes"));
         }
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;

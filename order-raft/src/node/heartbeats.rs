@@ -1,8 +1,8 @@
 //! Decides whether a leader keeps sending heartbeats.
 //!
 //! A follower that hears its leader votes for nobody else. So a leader that cannot commit must fall silent, or it would
-//! block a majority that could. Silence is safer than resigning: replication goes on, and if it succeeds before the
-//! followers have elected anybody, the leader simply continues.
+//! block a majority that could. Silence is safer than stepping down: replication continues, and if it succeeds before
+//! the followers have elected anybody, the leader simply continues.
 //!
 //! There are two reasons to fall silent. The leader's links reach no quorum, which it knows before any trade is stuck.
 //! Or the links look fine but its entries are not committed, for example because a router drops large packets.
@@ -81,7 +81,7 @@ fn patience(node: &Node, report: &RaftMetrics) -> Option<Duration> {
 /// Whether the links of this replica work for a quorum. Among five replicas, a leader that reaches one follower would
 /// otherwise keep that follower from forming a majority with two others.
 ///
-/// Links answer their pings whatever the disks do. openraft's own `quorum_loss_probe_interval` looks at acknowledgements
+/// Links respond to pings whatever the disks do. openraft's own `quorum_loss_probe_interval` looks at acknowledgements
 /// instead, and would silence a new leader while its followers sync their votes to slow disks.
 pub(super) fn reaches_quorum(node: &Node, report: &RaftMetrics) -> bool {
     let members = &report.membership_config;

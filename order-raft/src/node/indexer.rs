@@ -1,5 +1,5 @@
-//! Adds new orders and events to the index by which queries search them. Every replica does this for itself, some time
-//! after apply, so that trades do not wait for the index.
+//! Adds new orders and events to the search index. Every replica does this for itself, some time after apply, so that
+//! trades do not wait for the index.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,8 +12,8 @@ use super::Node;
 /// a query finds more orders that are not indexed yet.
 const INDEX_EVERY: Duration = Duration::from_millis(500);
 
-/// Extends the index until `shutdown`. A step that has begun is finished first, because a repair may move the database
-/// as soon as this function has returned.
+/// Extends the index until `shutdown`. A step that has started is finished first, because a repair may move the
+/// database as soon as this function has returned.
 pub(super) async fn extend_index(node: &Node, shutdown: &CancellationToken) {
     let mut ticks = ticks(INDEX_EVERY);
     let mut applied = node.state.watch_applied();

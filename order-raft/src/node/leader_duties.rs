@@ -44,8 +44,8 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(run_ticks(&node)).await;
 }
 
-/// Does the periodic work of a replica every `TICK_EVERY`, for ever. Every replica purges its log. A leader also tracks
-/// its followers, and hands over if another replica should lead. Any other replica reports a missing leader.
+/// Does the periodic work of a replica every `TICK_EVERY`, forever. Every replica purges its log. A leader also tracks
+/// its followers, and transfers leadership if another replica should lead. Any other replica reports a missing leader.
 async fn run_ticks(node: &Node) -> ! {
     let mut ticks = ticks(TICK_EVERY);
     // Skip the first tick, which fires at once and so says nothing about how late this process runs its timers.
@@ -99,8 +99,8 @@ async fn run_ticks(node: &Node) -> ! {
     unreachable!("2^64 ticks take longer than any process runs")
 }
 
-/// If this leader has corrupt data or a full disk, hands over to a healthy voter. A corrupt leader cannot answer some
-/// reads or send a snapshot, and a full one would soon stop all writes.
+/// If this leader has corrupt data or a full disk, transfers leadership to a healthy voter. A corrupt leader cannot
+/// serve some reads or send a snapshot, and a full one would soon stop all writes.
 async fn transfer_to_intact(node: &Node, report: &RaftMetrics) {
     if !node.is_corrupt() && !node.condition.is_full() {
         return;
@@ -112,8 +112,8 @@ async fn transfer_to_intact(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// If the configuration prefers the highest id, hands over to a voter with a higher id once it has been healthy for a
-/// while.
+/// If the configuration prefers the highest id, transfers leadership to a voter with a higher id once it has been
+/// healthy for a while.
 async fn transfer_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
     if !node.config.raft.leader_preference.is_highest() {
         return;
@@ -124,7 +124,7 @@ async fn transfer_to_preferred(node: &Node, report: &RaftMetrics, preference: &m
     }
 }
 
-/// Hands over to a replica that a frontend can reach, if no frontend can reach this one.
+/// Transfers leadership to a replica that a frontend can reach, if no frontend can reach this one.
 async fn transfer_to_reachable(node: &Node, report: &RaftMetrics) {
     // The replica may have been removed since its offer.
     if let Some(to) = node.frontends.successor(Instant::now())
@@ -136,7 +136,7 @@ async fn transfer_to_reachable(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// Hands over to a voter that reaches a quorum much sooner, unless the configuration says who should lead.
+/// Transfers leadership to a voter that reaches a quorum much sooner, unless the configuration says who should lead.
 async fn transfer_to_closer(node: &Node, report: &RaftMetrics, placement: &mut Placement) {
     if node.config.raft.leader_preference.is_highest() {
         return;

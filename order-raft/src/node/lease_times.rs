@@ -1,9 +1,9 @@
 //! Shortens the pause that leases cause after a failure.
 //!
-//! The leader grants the catalog a lease, during which the catalog and the caches answer lookups by themselves. After a
-//! failure, responses to trades may have to wait until that lease has ended. The TTL is the upper bound for
-//! the wait, and the two functions here usually make it shorter. The loop in [`super::peer_links`] calls them on the
-//! leader. `docs/internals/leases.md` has the rules.
+//! The leader grants the catalog a lease, during which the catalog and the caches serve lookups locally. After a
+//! failure, responses to trades may have to wait until that lease has ended. The TTL is the upper bound for the wait,
+//! and the two functions here usually make it shorter. The loop in [`super::peer_links`] calls them on the leader.
+//! `docs/internals/leases.md` has the rules.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! An entry can be *purged* once a snapshot covers it. But a follower that still lacks the entry then needs the whole
 //! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to
-//! need. [`limit_log_size`] protects the disk, and purges whatever the followers need. The loop in
+//! need. [`limit_log_size`] protects the disk, and purges regardless of what the followers need. The loop in
 //! [`super::leader_duties`] calls both, on every replica. On request, [`Node::compact_log`] purges the whole log.
 
 use std::time::{Duration, Instant};
@@ -144,7 +144,7 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
 async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
     let _ = node.raft.trigger().purge_log(index).await;
     // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or is slower than the
-    // trades, would delay the purge for ever. So close the link to each such follower, which ends the sending. The
+    // trades, would delay the purge forever. So close the link to each such follower, which ends the sending. The
     // follower then gets a snapshot instead.
     for (id, matched) in report.replication.iter().flatten() {
         if may_lack(*matched, index)

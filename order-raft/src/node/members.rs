@@ -34,7 +34,7 @@ use crate::{
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.
 pub(super) const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// A voter that takes longer to answer a heartbeat counts as down.
+/// A voter that takes longer to acknowledge a heartbeat counts as down.
 const VOTER_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the caller waits for a step. The step continues after that.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ impl Node {
         Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
     }
 
-    /// Whether this leader has reported `member` as lost, and has not seen it answer since. False on other replicas.
+    /// Whether this leader has reported `member` as lost, and has not seen it respond since. False on other replicas.
     fn is_silent(&self, member: RaftId) -> bool {
         self.followers.lock().is_silent(member)
     }
@@ -84,9 +84,9 @@ impl Node {
         followers.lag_ms(matched, last, Instant::now())
     }
 
-    /// Why a member does not answer or does not catch up, if this replica leads and knows the reason.
+    /// Why a member does not respond or does not catch up, if this replica leads and knows the reason.
     fn problem(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
-        // The silence is checked only now and then, so the member may have answered since.
+        // The silence is checked only periodically, so the member may have responded since.
         if self.is_silent(member) && !self.answered_recently(report, member) {
             return Some(self.why_silent(report, member));
         }
@@ -94,7 +94,7 @@ impl Node {
         if report.state.is_leader() && is_behind { self.peers.refusal(member) } else { None }
     }
 
-    /// Describes the problem if a member has lacked a log entry for longer than [`STALL_MAX`], or does not answer
+    /// Describes the problem if a member has lacked a log entry for longer than [`STALL_MAX`], or does not respond
     /// heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends, because the
     /// leader cannot tell which one is at fault.
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
@@ -112,7 +112,7 @@ impl Node {
         }
     }
 
-    /// Why the leader cannot count on a member; `None` if the member *works*, which means that it answers, stores the
+    /// Why the leader cannot count on a member; `None` if the member *works*, which means that it responds, stores the
     /// entries that it is sent, and has room for more. The leader asks this before it gives up a voter or chooses a
     /// successor.
     pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
@@ -131,8 +131,8 @@ impl Node {
         self.why_stalled(report, member)
     }
 
-    /// Why a new entry of this leader would not be committed now; `None` if it would. A quorum that answers heartbeats
-    /// is not enough, because the quorum must also store entries.
+    /// Why a new entry of this leader would not be committed now; `None` if it would. A quorum that acknowledges
+    /// heartbeats is not enough, because the quorum must also store entries.
     pub(crate) fn why_no_commit(&self) -> Option<String> {
         let report = self.raft_metrics();
         let mut working = BTreeSet::new();
@@ -176,7 +176,7 @@ impl Node {
         Ok(RejoinReply { cluster_id: self.cluster_id.clone() })
     }
 
-    /// The last step of a repair: asks the leader again and again to make this replica a voter in place of its earlier
+    /// The last step of a repair: keeps asking the leader to make this replica a voter in place of its earlier
     /// incarnation. Returns when this replica has applied that change.
     pub(super) async fn rejoin(&self) {
         let obstacles = Problems::default();
@@ -193,7 +193,7 @@ impl Node {
             tokio::time::sleep(joining::ASK_EVERY).await;
         }
         if has_asked {
-            tracing::info!("the repair is complete, and this replica votes again");
+            tracing::info!("the repair is complete; this replica is a voter again");
         }
     }
 
@@ -254,7 +254,7 @@ impl Node {
         // Remove learners with an earlier incarnation of this replica, so that they are not promoted by mistake.
         let outdated = membership.non_write_voter_ids().filter(|known| known.replica == replica && *known != id);
         self.remove_learners(outdated.collect()).await?;
-        // The request is a repetition: this incarnation is a member already.
+        // The request is a retry: this incarnation is a member already.
         if membership.get_node(&id).is_some() {
             return Ok(());
         }
@@ -276,7 +276,7 @@ impl Node {
     }
 
     /// Asks `replica`, which waits at the addresses in `member`, to join this cluster. Returns its Raft id, which
-    /// includes the incarnation from its reply. Fails if it refuses, or if another replica answers at that address.
+    /// includes the incarnation from its reply. Fails if it refuses, or if another replica responds at that address.
     async fn invite(&self, replica: ReplicaId, member: &Member) -> Result<RaftId, ApiError> {
         let url = self.caller.url(&member.admin, "/admin/join");
         let request = JoinRequest { cluster_id: self.cluster_id.clone() };
@@ -294,14 +294,14 @@ impl Node {
         Ok(RaftId { replica, incarnation: reply.incarnation })
     }
 
-    /// Makes the learner `replica` a voter. Fails unless the learner answers and has nearly the whole log, and a
+    /// Makes the learner `replica` a voter. Fails unless the learner responds and has nearly the whole log, and a
     /// majority of the new voters works. Succeeds too if the replica is a voter already.
     async fn promote(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
         let learner = membership.non_write_voter_ids().filter(|id| id.replica == replica).last();
         let Some(learner) = learner else {
-            // The request is a repetition: the learner was promoted already.
+            // The request is a retry: the learner was promoted already.
             if membership.voter_ids().any(|id| id.replica == replica) {
                 return Ok(());
             }
@@ -329,7 +329,7 @@ impl Node {
         self.change(Change::ReplaceAllVoters(voters)).await
     }
 
-    /// Checks that a majority of `voters` answers and stores entries, so that trades would go on with that membership.
+    /// Checks that a majority of `voters` responds and stores entries, so that trades would go on with that membership.
     /// `stopped` names a replica that is about to be stopped, and so does not count as working.
     async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
         let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
@@ -347,7 +347,7 @@ impl Node {
             return Ok(());
         }
         // If most disks are full, promoting a replica with a larger disk is the way out. So allow a change that adds a
-        // working voter, as long as a majority answers. The full disks store that change in their reserve.
+        // working voter, as long as a majority responds. The full disks store that change in their reserve.
         let present: BTreeSet<RaftId> = report.membership_config.voter_ids().collect();
         let adds_working_voter = voters.difference(&present).any(|id| !problems.contains_key(id));
         if adds_working_voter && answers.iter().filter(|has_answered| **has_answered).count() >= quorum {
@@ -358,8 +358,8 @@ impl Node {
     }
 
     /// Removes `replica` from the cluster, whether it is a voter or a learner. A voter is removed only if a majority of
-    /// the remaining voters works. If `replica` is this leader, it only hands over, and the returned error tells the
-    /// caller to repeat the request at the new leader.
+    /// the remaining voters works. If `replica` is this leader, it only transfers leadership, and the returned error
+    /// tells the caller to repeat the request at the new leader.
     async fn remove(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();

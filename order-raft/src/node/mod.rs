@@ -1,6 +1,6 @@
 //! One running replica: Raft, and the decisions around it that Raft leaves to us.
 //!
-//! Raft agrees on a log. It does not say when a leader should turn a request away, when a response is safe to send, or
+//! Raft agrees on a log. It does not say when a leader should reject a request, when a response is safe to send, or
 //! what to do about a full disk. [`Node`] makes these decisions. It owns Raft, the log and the applied state, and the
 //! HTTP handlers reach Raft only through it. The submodules add methods to [`Node`], and only they see its private
 //! fields.
@@ -8,9 +8,8 @@
 //! # Requests
 //!
 //! - [`Node::submit`] puts operations into the log, and returns their outcomes.
-//! - [`Node::read`] answers queries from the applied state, after a quorum has confirmed the leader (`read_index.rs`).
-//! - `members.rs` adds and removes replicas, `transfer.rs` transfers the leadership, and `health.rs` describes the
-//!   replica.
+//! - [`Node::read`] serves queries from the applied state, after a quorum has confirmed the leader (`read_index.rs`).
+//! - `members.rs` adds and removes replicas, `transfer.rs` transfers leadership, and `health.rs` describes the replica.
 //!
 //! # Jobs that no request starts
 //!
@@ -18,7 +17,7 @@
 //! |---|---|
 //! | `peer_links.rs` | Keeps the links to all members open, and measures round trips, disks and clocks. |
 //! | `lease_times.rs` | Uses these measurements to shorten leases, and a new leader's wait for old ones. |
-//! | `leader_duties.rs` | Watches the followers, and hands over if another replica should lead. |
+//! | `leader_duties.rs` | Watches the followers, and transfers leadership if another replica should lead. |
 //! | `catch_up.rs` | Records how this replica catches up after an absence. |
 //! | `log_purge.rs` | Deletes log entries that a snapshot covers. |
 //! | `sweeper.rs` | Ends expired holds. |
@@ -31,8 +30,8 @@
 //! # Invariants
 //!
 //! - A replica accepts a request only if it leads, has applied an entry of its own term, and has heard from a quorum
-//!   recently. `Node::admit` checks this. An operation that it turns away has not reached the log.
-//! - A response leaves only when its log entry is *released*: no cache can return a quantity from before that entry.
+//!   recently. `Node::admit` checks this. An operation that it rejects has not reached the log.
+//! - A response is sent only when its log entry is *released*: no cache can return a quantity from before that entry.
 //!   The [`Gate`] knows how far the log is released.
 //! - A voter is removed only if a majority works without it.
 //! - The tasks share one thread with Raft. Slow work must move to a blocking thread, or heartbeats will be late.
@@ -44,11 +43,11 @@
 //! 2. A read of order 101 reaches replica 3. If its last acknowledgement from a quorum is too old, `admit` rejects it.
 //! 3. Otherwise replica 3 sends a new heartbeat, and waits for a quorum to acknowledge it.
 //! 4. No follower does, so the read fails, and the frontend asks replica 2. Without step 3, replica 3 would have
-//!    answered that order 101 does not exist.
+//!    reported that order 101 does not exist.
 //! ```
 //!
-//! Begin with `Node::admit`, [`Node::submit`] and [`Node::read`] in this file. Then read `start.rs`, which
-//! creates the node and starts all jobs.
+//! Start with `Node::admit`, [`Node::submit`] and [`Node::read`] in this file. Then read `start.rs`, which creates the
+//! node and starts all jobs.
 
 mod capacity;
 mod catch_up;
@@ -283,7 +282,7 @@ impl Node {
             ReplicaStatus::of(&report, ack)
         };
         // The gate, which releases responses, learns of a new term a moment after Raft. Until then this replica cannot
-        // answer requests, so it reports that it has not applied an entry of its term yet.
+        // serve requests, so it reports that it has not applied an entry of its term yet.
         status.own_term_applied &= self.gate.term() == Some(status.term);
         status
     }
@@ -314,7 +313,7 @@ impl Node {
     }
 
     /// Checks that this replica may accept trades and reads now, and returns its status if so. It must be a leader that
-    /// is not handing over, has applied an entry of its own term, and has heard from a quorum recently.
+    /// is not transferring leadership, has applied an entry of its own term, and has heard from a quorum recently.
     ///
     /// # Errors
     /// `not_leader`, `no_leader` or `no_quorum`; nothing was proposed.
@@ -443,7 +442,7 @@ impl Node {
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
         let read = move || -> Result<_, Fault> {
-            // The highest log index whose effect any of the answers shows.
+            // The highest log index whose effect any of the results shows.
             let mut shown = 0;
             let mut answers = Vec::with_capacity(reads.len());
             for read in &reads {
@@ -501,7 +500,7 @@ impl Node {
     }
 
     /// The leader to show to operators; `None` if this replica no longer hears that leader. Raft itself names a dead
-    /// leader until the next term begins, which never happens without a quorum.
+    /// leader until the next term starts, which never happens without a quorum.
     pub(crate) fn present_leader(&self, status: &ReplicaStatus) -> Option<ReplicaId> {
         if status.role == Role::Leader || self.hears_leader() { status.leader } else { None }
     }

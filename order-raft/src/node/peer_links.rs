@@ -1,5 +1,5 @@
-//! Keeps the links to all members open, and draws the conclusions from what arrives over them: the time of the cluster,
-//! the round trip to a quorum, whether to send heartbeats, and how long leases last (ADR 0018).
+//! Keeps the links to all members open, and derives from their traffic the cluster time, the quorum round trip, whether
+//! to send heartbeats, and how long leases last (ADR 0018).
 
 use std::{
     collections::BTreeMap,
@@ -96,7 +96,7 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
     // A reading can be 3 s old, because only then does a silent link close. So a smaller difference than
     // `CLOCK_WARNING_SECONDS` may be a mere delay.
-    let text = |seconds| format!("the clock is {seconds} s away from those of the other replicas; check NTP");
+    let text = |seconds| format!("the clock is {seconds} s away from the other replicas' clocks; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }
 

@@ -1,4 +1,4 @@
-//! Raft's ReadIndex: how a read can see every acknowledged trade without an entry in the log (Raft dissertation,
+//! Raft's ReadIndex: linearizable reads, which see every acknowledged trade, without a log entry (Raft dissertation,
 //! section 6.4). The leader notes its commit index, and confirms with a quorum that it still leads. A replica that has
 //! applied that index may then read its own state.
 
@@ -62,7 +62,7 @@ impl Node {
         if !self.sends_heartbeats() {
             return;
         }
-        // Raft waits for a follower that has not answered its last heartbeat, so let the network repeat that one.
+        // Raft waits for a follower that has not acknowledged its last heartbeat, so let the network retry that one.
         self.peers.heartbeat_wanted.notify_waiters();
         // This fails only when Raft has stopped, and then no reply arrives either.
         let _ = self.raft.trigger().heartbeat().await;
@@ -131,7 +131,7 @@ impl Node {
 
     /// Asks the leader, over its admin API, for a commit index that a quorum has confirmed. A follower that has applied
     /// that index has every trade that was acknowledged before the call. Fails with `no_leader` if no leader of this
-    /// cluster answers.
+    /// cluster responds.
     async fn read_index_of_leader(&self) -> Result<ReadIndex, ApiError> {
         let no_leader = |why: String| Err(ApiError::new(ErrorKind::NoLeader, why));
         // Raft remembers a leader until the next election. Do not wait for a timeout from one that is gone.
@@ -144,7 +144,7 @@ impl Node {
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
             Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),
-            // Another cluster has answered, so its index means nothing here. That happens after a restore, because the
+            // Another cluster has responded, so its index means nothing here. That happens after a restore, because the
             // new cluster has the addresses of the old one.
             Ok(Data { data }) => {
                 no_leader(format!("address {} now belongs to cluster {}", leader.admin, data.cluster_id))

@@ -1,6 +1,6 @@
 //! Decides when a replica with corruption in old data restarts into its repair (`startup/repair.rs`).
 //!
-//! Such a replica still votes and applies entries, so a repair is never urgent. It begins only when it can finish, and
+//! Such a replica still votes and applies entries, so a repair is never urgent. It starts only when it can finish, and
 //! when the other replicas keep trading without this one.
 
 use std::{
@@ -42,8 +42,8 @@ async fn watch_corruption(node: &Node) -> ! {
         // and blocked each other, their next attempts come at different times.
         sleep(ROUND_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
         let Some((part, corruption)) = node.condition.corruption() else {
-            // There is no corruption, or a snapshot from the leader has ended it. Delete any state that was fetched for a
-            // repair. If the deletion fails, a later round repeats it.
+            // There is no corruption, or a snapshot from the leader has repaired it. Delete any state that was fetched
+            // for a repair. If the deletion fails, a later round repeats it.
             let _ = replacement::discard(&node.data).await;
             continue;
         };
@@ -51,7 +51,7 @@ async fn watch_corruption(node: &Node) -> ! {
         match prepare(node, part, applied).await {
             Ok(()) => {
                 // If the transfer fails, that is recorded as an event, and the other replicas elect a leader.
-                let _ = node.transfer_leadership("it restarts for a repair").await;
+                let _ = node.transfer_leadership("it is restarting for a repair").await;
                 // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
                 match part {
                     Part::Log => node.log.fail(corruption),
@@ -128,7 +128,7 @@ mod tests {
         let cluster = Cluster::start(2).await;
         // The fake followers have applied nothing.
         let leave = async |applied| prepare(&cluster.node, Part::Log, applied).await.map_err(|error| error.to_string());
-        // An attempt also fails if a follower answers late.
+        // An attempt also fails if a follower responds late.
         in_time(async {
             while leave(0).await.is_err() {
                 tokio::task::yield_now().await;

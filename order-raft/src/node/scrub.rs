@@ -1,4 +1,4 @@
-//! Reads the whole log and state from time to time, because RocksDB verifies a checksum only when it reads the data.
+//! Reads the whole log and state periodically, because RocksDB verifies a checksum only when it reads the data.
 //!
 //! A follower hardly ever reads old data. Without a *scrub*, it would find corruption only when it becomes the leader, and
 //! by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on it.
@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::Node;
 use crate::{raft::fault::Fault, state_machine::families::FAMILIES};
 
-/// The pause between two scrubs. The first scrub begins when the replica starts, because files are often corrupt during
-/// an outage.
+/// The pause between two scrubs. The first scrub starts when the replica starts, because files are often corrupted
+/// during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
@@ -48,7 +48,7 @@ async fn scrub(node: &Node) {
 async fn scrub_log(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.bounds().last.map(|id| id.index);
-    // The index at which the next portion begins; `None` when the whole log has been read.
+    // The index at which the next portion starts; `None` when the whole log has been read.
     let mut next = Some(0);
     while let Some(start) = next
         && next <= end
@@ -64,7 +64,7 @@ async fn scrub_log(node: &Node) -> Result<(), Fault> {
 /// checksums. Returns the first fault that it finds.
 async fn scrub_state(node: &Node) -> Result<(), Fault> {
     for family in FAMILIES {
-        // The key at which the next portion begins. The empty key is the start, and `None` means the end.
+        // The key at which the next portion starts. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;
@@ -90,7 +90,7 @@ mod tests {
         let node = &cluster.node;
         let write = async || cluster.write(vec![buy("k".repeat(200)); 500]).await.log_index;
         while Some(write().await) < node.log.scrub(0).unwrap() {}
-        // The first portion has looked at the entry that did not fit, so corruption the next one.
+        // The first portion has looked at the entry that did not fit, so corrupt the next one.
         let last = write().await;
         assert_eq!(in_time(scrub_log(node)).await, Ok(()));
 

@@ -24,7 +24,7 @@ pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 /// How long the successor may take to receive the rest of the log. This timeout and the two below are extended by the
 /// time for the network and for the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
+/// How long the successor may take to acknowledge a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to win its election and commit its first entry.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,14 +67,14 @@ impl Node {
     /// before it stops, so that clients need not wait for failure detection and an election.
     ///
     /// # Errors
-    /// `transfer_failed`: no follower answers, or as [`Self::transfer_to`].
+    /// `transfer_failed`: no follower responds, or as [`Self::transfer_to`].
     pub async fn transfer_leadership(&self, why: &str) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         if !report.state.is_leader() {
             return Ok(());
         }
-        // Choose among the voters that have answered recently, because in an idle cluster even a dead follower has the
-        // whole log. Prefer one that is fit to lead, because a corrupt one would hand the leadership straight back.
+        // Choose among the voters that have responded recently, because in an idle cluster even a dead follower has the
+        // whole log. Prefer one that is fit to lead, because a corrupt one would transfer leadership straight back.
         // Then prefer the smallest lag, and then the highest id.
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let ranked: BTreeSet<_> = followers
@@ -95,11 +95,11 @@ impl Node {
                 break;
             }
         }
-        Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter answers")))
+        Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter responds")))
     }
 
-    /// Whether a follower could take over: it answers, stores entries in time, has room on its disk, and can read all its
-    /// data.
+    /// Whether a follower could take over: it responds, stores entries in time, has room on its disk, and can read all
+    /// its data.
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         self.why_not_working(report, id).is_none()
             && self.too_slow_sync(id).is_none()
@@ -142,8 +142,8 @@ impl Node {
     /// election, and waits until it leads.
     ///
     /// # Errors
-    /// `transfer_failed`: the voter is slow, does not answer or lags, and nothing happened; or it did not take over. Only
-    /// an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
+    /// `transfer_failed`: the voter is slow, does not respond or lags, and nothing happened; or it did not take over.
+    /// Only an election ends a transfer, so in the last case this replica accepts no trades until a leader is elected.
     pub async fn transfer_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let result = self.transfer(to, why).await;
         if let Err(error) = &result {
@@ -170,7 +170,7 @@ impl Node {
         // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
         // trading until openraft's timer starts the next election.
         if let Some(time) = self.too_slow_sync(to) {
-            return Err(failed(&format!("cannot take over: its disk needs {} ms for a sync", time.as_millis())));
+            return Err(failed(&format!("cannot take over: its disk needs {} ms per fsync", time.as_millis())));
         }
         // Fix the limits now. The successor's disk may become slower, and trades must not wait longer for that.
         let [catch_up_limit, take_over_limit] =
@@ -183,7 +183,7 @@ impl Node {
         }
         // The mark below counts only in `term`, so a transfer must not begin in a later one.
         if self.status().term != term {
-            return Err(failed("cannot take over: there has been an election meanwhile"));
+            return Err(failed("cannot take over: an election took place in the meantime"));
         }
         // While the guard exists, `admit` rejects new requests. The log stops growing, so the successor can reach its
         // end.
@@ -207,7 +207,9 @@ impl Node {
         match self.leader_after(term, &self.raft_metrics()) {
             Some(leader) if leader == to => Ok(()),
             Some(leader) => Err(failed(&format!("did not take over; replica {} was elected instead", leader.replica))),
-            None => Err(failed("has not taken over yet, and the election goes on; check with: bazaar members list")),
+            None => Err(failed(
+                "has not taken over yet, and the election is still in progress; check with: bazaar members list",
+            )),
         }
     }
 
@@ -243,7 +245,7 @@ impl Node {
     }
 
     /// Sends a new heartbeat, and returns whether `member` acknowledges it within `limit`, plus an allowance for the
-    /// member's network and disk. An earlier answer is not enough, because the member may have failed since.
+    /// member's network and disk. An earlier response is not enough, because the member may have failed since.
     pub(crate) async fn answers_within(&self, limit: Duration, member: RaftId) -> bool {
         let asked = Instant::now();
         if member == self.raft_id {
@@ -257,16 +259,16 @@ impl Node {
         self.wait_acknowledged(peer.timeout(limit), answered).await
     }
 
-    /// Explains to an operator why `member` does not answer the leader: the error of the last attempt to connect, or
-    /// else a general sentence. Both name the member's address.
+    /// Explains to an operator why `member` does not respond to the leader: the error of the last attempt to connect,
+    /// or else a general sentence. Both name the member's address.
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
         let address = || self.addresses(report, member).map(|member| member.peers.clone());
         self.peers.failure(member).unwrap_or_else(|| {
-            format!("replica {} at {} does not answer", member.replica, address().unwrap_or_default())
+            format!("replica {} at {} does not respond", member.replica, address().unwrap_or_default())
         })
     }
 
-    /// Whether a follower answered the leader within `leader_silence_ms`.
+    /// Whether a follower responded to the leader within `leader_silence_ms`.
     pub(crate) fn answered_recently(&self, report: &RaftMetrics, follower: RaftId) -> bool {
         let ack = self.peers.get(follower).state().acknowledged(report.current_term);
         ack.is_some_and(|ack| ack.received.elapsed() <= Duration::from_millis(self.config.raft.leader_silence_ms))

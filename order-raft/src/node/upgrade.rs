@@ -1,6 +1,6 @@
 //! Completes a rolling upgrade by raising the cluster version (ADR 0012).
 //!
-//! The cluster version says which kinds of log entries all members can apply. While an operator replaces the programs
+//! The cluster version says which kinds of log entries all members can apply. While an operator replaces the binaries
 //! one by one, the version stays as it is, and the leader rejects operations that need a newer one.
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::raft::types::LogCommand;
 
 const VERSION_EVERY: Duration = Duration::from_millis(200);
 
-/// Proposes a higher cluster version when this replica leads and the programs of all members support that version.
+/// Proposes a higher cluster version when this replica leads and the binaries of all members support that version.
 /// Never returns.
 pub(super) async fn raise_version(node: &Node) {
     let mut ticks = ticks(VERSION_EVERY);
@@ -23,10 +23,10 @@ pub(super) async fn raise_version(node: &Node) {
             continue;
         }
         // Collect the newest version that each other member supports, or `None` for one that is not reachable. Learners
-        // count too, because they apply the log. A learner that joins later with an old program stops when it meets the
+        // count too, because they apply the log. A learner that joins later with an old binary stops when it meets the
         // newer version, and so never gets a vote.
         let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.program_version)).collect();
-        // Add the version of this replica's own program.
+        // Add the version of this replica's own binary.
         let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };
         if node.admit().is_err() {

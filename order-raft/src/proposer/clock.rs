@@ -101,7 +101,7 @@ impl ClusterClock {
             }
             tokio::time::sleep(SETTLE_PAUSE).await;
         }
-        let text = "the leader's clock has jumped, and no other replica has told it the time; try again";
+        let text = "the leader's clock jumped, and no other replica has reported its time; try again";
         Err(ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied))
     }
 

@@ -1,15 +1,15 @@
-//! The leader's proposer: puts requests into log entries, and answers them when the entries are applied and released.
+//! The leader's proposer: puts requests into log entries, and responds when the entries are applied and released.
 //!
-//! Each log entry costs a round trip and an fsync on a quorum. One entry for each request would limit the rate of
-//! trades, but waiting for a batch to fill would slow down a single client. So the proposer batches only under load: a
-//! request is proposed at once if the pipeline has room. Otherwise it waits, and shares the next entry.
+//! Each log entry costs a round trip and an fsync on a quorum. One entry per request would limit throughput, but
+//! waiting for a batch to fill would slow down a single client. So the proposer batches only under load: a request is
+//! proposed at once if the pipeline has room. Otherwise it waits, and shares the next entry.
 //!
 //! [`Proposer`] makes these decisions without I/O: it takes an event and returns effects. [`task`] feeds it the events,
 //! and carries out the effects. [`clock`] supplies the time that is written into each entry. Sizes are counted in
 //! *items*: a trade is one item, and a basket has one for each line.
 //!
 //! ```text
-//! request --> queue --> proposed --> applied --> answered
+//! request --> queue --> proposed --> applied --> response
 //!             waits     waits for    waits until no cache
 //!             for room  a quorum     has the old quantity
 //! ```
@@ -25,7 +25,7 @@
 //!   because another leader may still commit the entry.
 //! - A request is never split between entries, and every queue is bounded.
 //!
-//! Begin with [`Proposer::step`].
+//! Start with [`Proposer::step`].
 
 pub mod clock;
 pub mod task;
@@ -43,7 +43,7 @@ const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// A request with at most this many items is small, and may overtake larger ones that wait for room. The limit is so
 /// low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
-/// The maximum number of items (trades, or lines of baskets) in all requests that have not been answered yet.
+/// The maximum number of items (trades, or lines of baskets) in all pending requests.
 const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
@@ -61,10 +61,10 @@ pub enum ProposerEvent {
     Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
     /// Raft has returned an error for a proposal. Its entry may still be committed by another leader.
     ProposalFailed { proposal: ProposalKey },
-    /// The entries up to this index are released: no cache has older quantities, so their requests may be answered.
+    /// The entries up to this index are released: no cache has older quantities, so their requests may be acknowledged.
     Released(u64),
     /// This replica has started (true) or stopped (false) leading, or leads in a new term. Requests whose entries are
-    /// applied but not released are answered with "outcome unknown".
+    /// applied but not released get the response "outcome unknown".
     Leading(bool),
 }
 
@@ -73,15 +73,15 @@ pub enum ProposerEvent {
 pub enum ProposerEffect {
     /// Propose one entry with the items of these requests, in order.
     Propose { proposal: ProposalKey, requests: Vec<RequestKey> },
-    /// Answer a request with one decision per operation.
+    /// Respond with one decision per operation.
     Answer { request: RequestKey, index: u64, decisions: Vec<Decision> },
-    /// Answer that the outcome is unknown.
+    /// Respond that the outcome is unknown.
     Unknown { request: RequestKey },
-    /// Answer that too many requests wait. Nothing was proposed.
+    /// Respond that too many requests are waiting. Nothing was proposed.
     Overloaded { request: RequestKey },
 }
 
-/// A request that has not been answered yet. The proposer knows only its size; the task keeps its operations.
+/// A pending request. The proposer knows only its size; the task keeps its operations.
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
     request: RequestKey,
@@ -96,7 +96,7 @@ struct Applied {
     decisions: Vec<Decision>,
 }
 
-/// Decides which requests share a log entry, and when each request is answered. It does no I/O.
+/// Decides which requests share a log entry, and when each request gets its response. It does no I/O.
 #[derive(Debug, Default)]
 pub struct Proposer {
     /// Requests that wait for an entry.
@@ -108,7 +108,7 @@ pub struct Proposer {
     /// Items in `queue`, `proposed` and `applied` together.
     items: usize,
     leading: bool,
-    /// The highest log index whose requests may be answered, because no cache has older quantities.
+    /// The highest log index whose requests may be acknowledged, because no cache has older quantities.
     released: u64,
     next_proposal: ProposalKey,
 }
@@ -144,9 +144,9 @@ impl Proposer {
             }
             ProposerEvent::Released(index) => self.released = index,
             ProposerEvent::Leading(leading) => {
-                // Only a leader learns of releases, so the applied entries could wait forever. Answer their requests
-                // with "outcome unknown". The senders retry with the same keys, and get the stored outcomes from
-                // whoever leads.
+                // Only a leader learns of releases, so the applied entries could wait forever. Respond to their
+                // requests with "outcome unknown". The senders retry with the same keys, and get the stored outcomes
+                // from whoever leads.
                 self.leading = leading;
                 self.released = 0;
                 for (_, entry) in std::mem::take(&mut self.applied) {
@@ -164,7 +164,7 @@ impl Proposer {
         self.applied.first_key_value().map(|(index, _)| *index)
     }
 
-    /// Answers these requests with "outcome unknown", and frees their room.
+    /// Responds to these requests with "outcome unknown", and frees their room.
     fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<ProposerEffect>) {
         for waiting in requests {
             self.items -= waiting.items;
@@ -172,7 +172,7 @@ impl Proposer {
         }
     }
 
-    /// Answers the requests of all released entries. Each request gets the decisions about its own operations.
+    /// Responds to the requests of all released entries. Each request gets the decisions about its own operations.
     fn answer_released(&mut self, effects: &mut Vec<ProposerEffect>) {
         while let Some(first) = self.applied.first_entry()
             && *first.key() <= self.released

@@ -1,4 +1,4 @@
-//! Runs the [`Proposer`]: proposes its entries to Raft, watches the gate and answers requests.
+//! Runs the [`Proposer`]: proposes its entries to Raft, watches the gate and sends the responses.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 
@@ -50,7 +50,7 @@ struct ProposerTask {
     next_request: RequestKey,
 }
 
-/// Takes requests from `submissions`, proposes them to Raft in batches, and answers each one when its log entry is
+/// Takes requests from `submissions`, proposes them to Raft in batches, and responds to each one when its log entry is
 /// applied and `gate` has released it. Runs until `shutdown`.
 pub async fn run(
     raft: OrderRaft,
@@ -98,7 +98,7 @@ pub async fn run(
             () = sleep_until(wake) => {}
         }
         waiting.set(task.replies.len() as f64);
-        // After each event, tell the proposer how far the log is released, so that it answers the waiting requests.
+        // After each event, tell the proposer how far the log is released, so that it responds to the waiting requests.
         match task.proposer.waits_for() {
             Some(_) => task.step(ProposerEvent::Released(gate.released())),
             None => task.applied_at.clear(),
@@ -197,7 +197,7 @@ impl ProposerTask {
         }));
     }
 
-    /// Sends `result` to the caller that waits for `request`, and forgets the request. Panics if it was answered
+    /// Sends `result` to the caller that waits for `request`, and forgets the request. Panics if it was completed
     /// before.
     fn reply(&mut self, request: RequestKey, result: Result<Submitted, ApiError>) {
         // Sending fails if the caller has disconnected. That does not affect the log entry.

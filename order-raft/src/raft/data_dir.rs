@@ -24,7 +24,7 @@ use super::{
     log_store::SYNC_MARK_FILE,
 };
 
-/// The kind of directory that the marker file `BAZAAR` names. It keeps a replica from opening another program's data.
+/// The kind of directory that the marker file `BAZAAR` names. It keeps a replica from opening another server's data.
 pub const DATA_KIND: &str = "order-replica";
 /// The version of the layout and the records of a data directory. The marker file and every backup state it.
 pub const DATA_FORMAT: u32 = 10;
@@ -36,13 +36,13 @@ pub(crate) const LOG_DIRECTORY: &str = "raft";
 /// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete, verified
 /// and durable.
 pub(crate) const REPLACEMENT_DIRECTORY: &str = "replacement";
-/// The file that marks the log as corrupt, and says why. While it exists, the replica does not use its log. Each directory
-/// `corrupt-N` has such a file too, with the reason for that repair.
+/// The file that marks the log as corrupt, and says why. While it exists, the replica does not use its log. Each
+/// `corrupt-N` directory has such a file too, with the reason for that repair.
 pub(crate) const REASON_FILE: &str = "CORRUPT";
 /// The file that marks a replica whose orders differ from those of the others. While it exists, the replica uses
 /// neither its log nor its state.
 const DIVERGED_FILE: &str = "DIVERGED";
-/// A replica with this many directories `corrupt-N` waits for an operator. Otherwise a failing disk would cause repairs
+/// A replica with this many `corrupt-N` directories waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
 const REPAIRS_MAX: usize = 3;
 
@@ -100,31 +100,31 @@ pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     Ok(None)
 }
 
-/// The paths of all directories `corrupt-N` into which repairs may move corrupt files, whether they exist or not.
+/// The paths of all `corrupt-N` directories into which repairs may move corrupt files, whether they exist or not.
 pub(crate) fn copy_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=REPAIRS_MAX).map(move |number| data.join(format!("corrupt-{number}")))
 }
 
-/// The directory `corrupt-N` for the next repair: the first one that is unused, or that an interrupted repair has begun.
-/// Fails if all are taken.
+/// The `corrupt-N` directory for the next repair: the first one that is unused, or that an interrupted repair has
+/// started. Fails if all are taken.
 pub(crate) fn free_copy_directory(data: &Path) -> Result<PathBuf> {
     copy_directories(data).find(|directory| !is_complete(directory)).with_context(|| {
         format!(
-            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the directories corrupt-* from {} to \
+            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the corrupt-* directories from {} to \
              allow another repair",
             data.display()
         )
     })
 }
 
-/// Whether a repair has finished filling the directory `copy`, one of the directories `corrupt-N`. The last step of a repair
-/// moves `REASON_FILE` into that directory.
+/// Whether a repair has finished filling the directory `copy`, one of the `corrupt-N` directories. The last step of a
+/// repair moves `REASON_FILE` into that directory.
 fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }
 
-/// Counts the finished repairs in the data directory `data`. Each repair leaves a directory `corrupt-N` with a copy of the
-/// corrupt files, until an operator removes it.
+/// Counts the finished repairs in the data directory `data`. Each repair leaves a `corrupt-N` directory with a copy of
+/// the corrupt files, until an operator removes it.
 pub(crate) fn copies(data: &Path) -> usize {
     copy_directories(data).filter(|directory| is_complete(directory)).count()
 }

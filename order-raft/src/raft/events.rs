@@ -53,7 +53,7 @@ impl Events {
     pub fn open(data: &Path) -> Self {
         let path = data.join(FILE);
         let ring = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %path.display(), "cannot read the events of earlier starts");
+            tracing::warn!(%error, path = %path.display(), "cannot read events from earlier runs");
             VecDeque::new()
         });
         let file = EventFile { path, newest: ring.clone(), open: None };
@@ -62,7 +62,7 @@ impl Events {
         // A separate thread writes the file, so that a slow disk does not delay an election.
         let thread = std::thread::Builder::new().name("events".into());
         if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
-            tracing::warn!(%error, "cannot start the thread that writes events");
+            tracing::warn!(%error, "cannot start the event writer thread");
         }
         Self { ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
     }
@@ -199,7 +199,8 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
         });
     }
     if after.role == Role::Candidate && before.term != after.term {
-        // The replica is still a candidate, but in a new term: its last election has failed, and it has begun another.
+        // The replica is still a candidate, but in a new term: its last election has failed, and it has started
+        // another.
         return Some(EventDetails::StoodForElection);
     }
     if before.leader != leader && after.role != Role::Leader {

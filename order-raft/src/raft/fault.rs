@@ -1,5 +1,5 @@
-//! Storage errors, sorted by what the replica must do about them. That decision depends on the [`FaultKind`] alone,
-//! never on the text of a message.
+//! Storage errors, classified by what the replica must do about them. That decision depends on the [`FaultKind`] alone,
+//! never on the message text.
 //!
 //! openraft keeps only the text of an error, so the kind would be lost there. Each store therefore records its fault
 //! itself before it returns the error to Raft.
@@ -16,11 +16,11 @@ pub enum FaultKind {
     Corrupt,
     /// The files are intact, but contradict those of the majority. An operator must decide.
     Diverged,
-    /// A newer program has written the data.
+    /// A newer release wrote the data.
     Incompatible,
     /// The disk or a quota is full.
     NoSpace,
-    /// Any other error of the system. It says nothing about the data.
+    /// Any other system error. It says nothing about the data.
     Io,
 }
 
@@ -77,12 +77,12 @@ impl Fault {
 }
 
 impl fmt::Display for Fault {
-    /// Writes the message, followed by advice for the operator if the disk is the cause.
+    /// Writes the message, followed by a hint for the operator if the disk is the cause.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
         match self.kind {
-            FaultKind::NoSpace => f.write_str("; make room on the disk and start the replica again"),
-            FaultKind::Io => f.write_str("; check the disk and start the replica again"),
+            FaultKind::NoSpace => f.write_str("; free up disk space and restart the replica"),
+            FaultKind::Io => f.write_str("; check the disk and restart the replica"),
             FaultKind::Corrupt | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
         }
     }
@@ -115,7 +115,7 @@ impl From<io::Error> for Fault {
 }
 
 impl From<&DecodeError> for Fault {
-    /// A record of a version that this program does not know is incompatible. Any other undecodable record is corrupt.
+    /// A record of a version that this binary does not know is incompatible. Any other undecodable record is corrupt.
     fn from(error: &DecodeError) -> Self {
         let is_newer = matches!(error, DecodeError::Version { .. });
         Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Corrupt }, error)
@@ -129,9 +129,8 @@ impl From<rocksdb::Error> for Fault {
 }
 
 impl From<&rocksdb::Error> for Fault {
-    /// Finds the kind of a RocksDB error. The C API returns errors only as text, which begins with a code and ends with
-    /// the system's error. Only these two ends are examined, because the middle contains paths, which could say
-    /// anything.
+    /// Classifies a RocksDB error. The C API returns errors only as text, which starts with a code and ends with the
+    /// system's error. Only these two ends are examined, because the middle contains paths, which could say anything.
     fn from(error: &rocksdb::Error) -> Self {
         let text: &str = error.as_ref();
         let is_full =

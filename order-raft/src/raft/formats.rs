@@ -1,9 +1,9 @@
-//! The formats in which a replica stores and sends Raft's values: log ids, votes, memberships and log entries.
+//! The storage and wire formats of Raft's values: log ids, votes, memberships and log entries.
 //!
 //! In memory, these values have openraft's types, which can change with each version of openraft. Their bytes must not
-//! change: a new program reads the files of the old one, and talks to old replicas during a rolling upgrade. So each
+//! change: a new release reads the files of the old one, and talks to old replicas during a rolling upgrade. So each
 //! such type has a plain counterpart here, its *format*, and only the format is encoded. We build openraft without its
-//! feature `serde`, so the compiler rejects any attempt to encode one of its types directly.
+//! `serde` feature, so the compiler rejects any attempt to encode one of its types directly.
 //!
 //! [`HasFormat`] converts between a type and its format. There are two ways to use it:
 //!
@@ -168,7 +168,7 @@ pub struct EntryFormat {
 
 #[derive(Serialize, Deserialize)]
 enum PayloadFormat {
-    /// The empty entry with which a leader begins its term.
+    /// The empty entry with which a leader starts its term.
     Blank,
     /// An encoded command of the shop. The format shares these bytes with the entry, so converting copies none of them.
     Command(Bytes),

@@ -1,15 +1,15 @@
 //! The foundation of a replica: Raft's types, its log on disk, and what the replica reports about them.
 //!
-//! The protocol itself is in openraft, and the [introduction of the crate](crate) explains it. Raft is safe only if a
-//! replica never forgets a vote that it has cast or an entry that it has acknowledged. This module keeps both on disk,
-//! and notices when the disk has lost them.
+//! The protocol itself is in openraft, and the [crate introduction](crate) explains it. Raft is safe only if a replica
+//! never forgets a vote that it has cast or an entry that it has acknowledged. This module keeps both on disk, and
+//! notices when the disk has lost them.
 //!
 //! # The parts
 //!
 //! - [`types`] defines the ids and entries with which we use openraft.
 //! - [`log_store`] stores the entries and the vote. [`data_dir`] names all files of a replica.
-//! - [`fault`] sorts storage errors into kinds. The kind decides whether the replica repairs itself or exits.
-//! - [`status`] is a summary of Raft's state, and decides whether this replica may take a request.
+//! - [`fault`] classifies storage errors. The kind decides whether the replica repairs itself or exits.
+//! - [`status`] is a summary of Raft's state, and decides whether this replica may accept a request.
 //! - [`events`] and [`problems`] record for operators what has happened, and what is wrong now.
 //! - [`ports`] lets an operator change the ports of a member.
 //!
@@ -26,18 +26,18 @@
 //! 4. The flusher tells Raft that the entry is stored, and Raft acknowledges it to the leader.
 //!
 //! Now the process crashes, and at the next start the log ends with entry 41. If the mark says 41, then entry 42 was
-//! never acknowledged, and the replica goes on. If the mark says 42, the disk has lost an entry on which the leader may
-//! have counted. The log then refuses to open, and [`crate::startup`] begins a repair. The mark itself is synced ten
+//! never acknowledged, and the replica continues. If the mark says 42, the disk has lost an entry on which the leader
+//! may have relied. The log then refuses to open, and [`crate::startup`] starts a repair. The mark itself is synced ten
 //! times a second, so after a power failure it may lack the newest entries.
 //!
 //! # Invariants
 //!
-//! - The log has no gaps, and begins right after the last purged entry.
+//! - The log has no gaps, and starts right after the last purged entry.
 //! - A vote or an entry is acknowledged only after its fsync.
 //! - The sync mark is never ahead of an intact log. It is raised after a sync, and lowered before a truncation.
 //! - A failed write or fsync is never retried, because nobody knows what is on the disk afterwards.
 //!
-//! Begin with [`status::ReplicaStatus::admit`], and then read `append` and `open` in `log_store/mod.rs`.
+//! Start with [`status::ReplicaStatus::admit`], and then read `append` and `open` in `log_store/mod.rs`.
 
 pub mod data_dir;
 pub mod events;

@@ -1,5 +1,5 @@
-//! Remembers problems that occur again and again, such as a rejected snapshot. The caller can then log each one only
-//! when it begins, and show it for as long as it lasts.
+//! Tracks recurring problems, such as a rejected snapshot. The caller can then log each one only when it starts, and
+//! show it for as long as it lasts.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Detects a kind of file corruption that would make RocksDB hang when it opens a database.
 //!
-//! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled log,
-//! RocksDB 11.8 reads its header again and again, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
+//! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled
+//! log, RocksDB 11.8 rereads its header forever, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
 //! The replica would hang at each start, without a message or a repair. We never recycle logs.
 
 use std::{

@@ -23,7 +23,7 @@ pub struct ReplicaStatus {
     /// Whether this replica leads and has applied an entry of its own term. Only then is it sure to have applied every
     /// trade that an earlier leader acknowledged. Until then it takes no requests and grants no leases (lease rule R1).
     pub own_term_applied: bool,
-    /// On a leader, the time at which it sent the newest message that a quorum has answered.
+    /// On a leader, the time at which it sent the newest message that a quorum acknowledged.
     pub quorum_ack: Option<Instant>,
     pub last_log_index: Option<u64>,
     /// The last entry that this replica knows to be committed.
@@ -58,7 +58,7 @@ impl ReplicaStatus {
         }
     }
 
-    /// How many milliseconds ago the leader sent the newest message that a quorum has answered; `None` if there is no
+    /// How many milliseconds ago the leader sent the newest message that a quorum acknowledged; `None` if there is no
     /// such message.
     pub fn quorum_ack_age_ms(&self, now: Instant) -> Option<u64> {
         let age = now.saturating_duration_since(self.quorum_ack?);
@@ -74,10 +74,10 @@ impl ReplicaStatus {
         let refuse = |kind, text: String| {
             Err(ApiError::new(kind, text).with_outcome(CommitStatus::NotApplied).with_leader(self.leader))
         };
-        // After the role, two more things are checked below. First, a quorum must have answered recently. A leader that
-        // is cut off keeps its role, and a trade that it appended would have an unknown outcome; a rejected trade can
-        // go to the new leader at once (Raft dissertation, section 6.2). Second, the leader must have applied an entry
-        // of its own term, or it may not show all acknowledged trades yet.
+        // After the role, two more things are checked below. First, a quorum must have responded recently. A leader
+        // that is cut off keeps its role, and a trade that it appended would have an unknown outcome; a rejected trade
+        // can go to the new leader at once (Raft dissertation, section 6.2). Second, the leader must have applied an
+        // entry of its own term, or it may not show all acknowledged trades yet.
         if self.role != Role::Leader {
             return match self.leader {
                 Some(leader) => {

@@ -39,7 +39,7 @@ impl LogCommand {
     /// Decodes the command.
     ///
     /// # Errors
-    /// If the bytes are corrupt, or the entry is of a newer cluster version, whose rules this program does not know.
+    /// If the bytes are corrupt, or the entry is of a newer cluster version, whose rules this binary does not know.
     pub fn decode(&self) -> Result<Command, codec::DecodeError> {
         // Byte 1 is the cluster version, the command's first field. Check it before decoding, because an entry of a
         // newer version may not decode at all.

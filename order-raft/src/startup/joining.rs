@@ -1,5 +1,5 @@
 //! Runs a replica with a new data directory until it joins a cluster or takes part in a bootstrap. Until then it does
-//! not answer Raft messages, because a replica with the same number may have voted before.
+//! not respond to Raft messages, because a replica with the same number may have voted before.
 
 use std::{net, os::fd::AsFd, path::PathBuf, sync::Arc};
 

@@ -13,23 +13,23 @@
 //! 3. It opens the state. If that is corrupt, `repair.rs` fetches the state of another replica.
 //! 4. It makes the log continue where the state ends, starts Raft, and serves requests.
 //!
-//! While the replica waits in one of the first three steps, its listeners answer and say what it is waiting for.
+//! While the replica waits in one of the first three steps, its listeners respond with what it is waiting for.
 //!
 //! # Example
 //!
-//! A running follower finds a wrong checksum in its log. It writes the reason into the file `CORRUPT`, saves its state,
-//! and restarts the program. The new start finds that file in step 2. Once the leader has confirmed its quorum, the log
-//! moves to the directory `corrupt-1`. The replica keeps its state, and asks the leader to add its new Raft id.
+//! A running follower finds a checksum mismatch in its log. It writes the reason to the `CORRUPT` file, saves its
+//! state, and restarts. It then finds that file in step 2. Once the leader has confirmed its quorum, the log moves to
+//! the directory `corrupt-1`. The replica keeps its state, and asks the leader to add its new Raft id.
 //!
 //! # Invariants
 //!
 //! - A replica that has lost a part of its log never votes under the same Raft id again.
 //! - Only corruption starts a repair. A full disk or a wrong option ends the process, and leaves the files in place.
-//! - A repair keeps the corrupt files, and continues after a crash.
+//! - A repair keeps the corrupt files, and resumes after a crash.
 //! - A replica whose orders differ from those of the majority waits for an operator, because it may have the only copy
 //!   of some orders.
 //!
-//! Begin with [`run::run`].
+//! Start with [`run::run`].
 
 pub mod joining;
 pub(crate) mod repair;

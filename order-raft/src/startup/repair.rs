@@ -2,11 +2,11 @@
 //!
 //! It does not run Raft meanwhile, and its listeners say why. It replaces the corrupt [`Part`] and keeps the other. The
 //! old files stay in place until their replacement is certain, because `bazaar recover` may need them, and then move
-//! into a directory `corrupt-N`.
+//! into a `corrupt-N` directory.
 //!
 //! - **A corrupt state** is replaced by that of any other replica, or else by one of the replica's own checkpoints. The
 //!   log and the vote are intact, so the replica keeps its Raft id, and the membership does not change.
-//! - **A corrupt log** may have lost votes and entries on which the others count. The replica waits until a leader
+//! - **A corrupt log** may have lost votes and entries that the others rely on. The replica waits until a leader
 //!   confirms a quorum without it, because that leader has every acknowledged order. Then it takes a new Raft id (ADR
 //!   0008), and asks to be added and promoted. While it waits, it offers its state to the others, which may need it to
 //!   form that quorum.
@@ -88,9 +88,9 @@ impl Stopper {
         self.state.get_or_init(|| Arc::downgrade(state));
     }
 
-    /// Ends the replica because of a fault in `part`. After corruption, it records the fault and restarts the program in
-    /// this process, which then begins the repair. A restart is the surest way to close all files and connections at
-    /// once. After other failures, such as a full disk, the process exits.
+    /// Stops the replica because of a fault in `part`. After corruption, it records the fault and re-executes the
+    /// binary in this process, which then starts the repair. A restart is the surest way to close all files and
+    /// connections at once. After other failures, such as a full disk, the process exits.
     pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
         let _first = self.stopping.lock();
         if fault.is_untrusted() {
@@ -242,7 +242,7 @@ impl Corrupt<'_> {
         Ok(())
     }
 
-    /// The advice for an operator whose replica has different orders than the majority.
+    /// The hint for an operator whose replica has different orders than the majority.
     fn needs_operator(&self) -> anyhow::Error {
         anyhow!(
             "keep {}, because it may have orders that the others lack, and replace the replica; see: bazaar members \
@@ -264,7 +264,7 @@ fn cluster_of(data: &Path) -> Option<String> {
 }
 
 /// Moves the files of `parts` from the data directory into `directory`, and calls `replace` to create their successors.
-/// The directory is inside the data directory, because that is often a mount point and cannot be renamed.
+/// It is a subdirectory because the data directory is often a mount point and cannot be renamed.
 ///
 /// The first part is the corrupt one. The file with the reason is written first and moved last. So after a crash in
 /// between, that part still counts as corrupt, and the repair continues with the same directory.

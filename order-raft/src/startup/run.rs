@@ -1,4 +1,4 @@
-//! Starts a replica, runs it, and shuts it down in order.
+//! Starts a replica, runs it, and shuts it down gracefully.
 
 use std::{
     path::{Path, PathBuf},
@@ -67,8 +67,8 @@ pub async fn run(
         shutdown: &shutdown,
     };
     let Some(stores) = open_stores(&corrupt, &auth, &options, &stopper).await? else { return Ok(()) };
-    // From here on Raft runs, so corruption cannot be repaired in place. `stopper` then saves the state and restarts the
-    // program, and the new start repairs the corruption.
+    // From here on Raft runs, so corruption cannot be repaired in place. `stopper` then saves the state and restarts
+    // the server, which then repairs the corruption.
     let state = Arc::clone(&stores.state);
     stopper.protect(&state);
     let stop_if_corrupt = |_: &anyhow::Error| stopper.stop_if_corrupt(&state);
@@ -230,8 +230,8 @@ async fn open_state(
     // entries in between.
     let purged = log.bounds().purged;
     state.generations.forget_checkpoint_before(purged);
-    // Raft does not start with a purged log and no snapshot, so create a checkpoint here, where corruption is returned as
-    // an error. If Raft had to ask for one, corruption would make it retry for ever.
+    // Raft does not start with a purged log and no snapshot, so create a checkpoint here, where corruption is returned
+    // as an error. If Raft had to ask for one, corruption would make it retry forever.
     if purged.is_some() && state.generations.newest_checkpoint().is_none() {
         state.generations.make_checkpoint(&*state.flush_db()?)?;
     }

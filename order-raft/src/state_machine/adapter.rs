@@ -80,7 +80,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
             if chunk.iter().all(|(_, responder)| responder.is_none()) {
                 // No client waits for these entries, as on a follower. But the leader waits for the sync of newer
-                // entries, so let the thread that syncs the log run first if it is queued on this processor.
+                // entries, so let the thread that syncs the log run first if it is queued on this CPU.
                 std::thread::yield_now();
             }
             for (entry, responder) in chunk {

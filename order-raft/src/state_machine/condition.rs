@@ -1,5 +1,5 @@
-//! Whether this replica is fit for work: the room on its disk, corruption in its old data, its plans to leave for a repair,
-//! and whether it keeps up with the leader. Raft knows none of this.
+//! Whether this replica is fit for work: its free disk space, corruption in its old data, its plans to leave for a
+//! repair, and whether it keeps up with the leader. Raft knows none of this.
 
 use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
@@ -14,7 +14,7 @@ use crate::{
     state_machine::ReplicatedState,
 };
 
-/// A replica that needs longer than this to store or apply an entry, or to answer, does not count as working. A busy
+/// A replica that needs longer than this to store or apply an entry, or to respond, does not count as working. A busy
 /// machine is late by far less, and an operator sees the problem within five seconds.
 pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 

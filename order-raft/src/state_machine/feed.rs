@@ -114,7 +114,7 @@ fn event(db: &StateDb, number: u64) -> Result<Event, Fault> {
     }
 }
 
-/// Finds where a search for events since `time` begins. Returns the number of the event just before the first one that
+/// Finds where a search for events since `time` starts. Returns the number of the event just before the first one that
 /// is at least that recent, or `end` if all events are older.
 fn last_before(db: &StateDb, time: Timestamp, end: u64) -> Result<u64, Fault> {
     // Event times usually rise, but they can fall, for example at a failover. An event with the latest time so far that

@@ -4,7 +4,7 @@
 //! two must be equal. Keeping both for millions of accounts would take too much memory. So a first pass hashes each
 //! subject to one of a fixed number of buckets, and adds the difference of its values, times a random factor, to that
 //! bucket. Only if a bucket is not zero does a second pass collect its subjects to name the wrong ones. Both passes
-//! read one snapshot of the database, while apply goes on.
+//! read one snapshot of the database, while apply continues.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,16 +1,16 @@
 //! The replicated state: the stocks, orders and baskets that result from applying the committed log entries.
 //!
-//! The crate `bazaar_shop` decides what an entry does. This module stores the results, answers queries about them, and
+//! The `bazaar_shop` crate decides what an entry does. This module stores the results, serves queries about them, and
 //! copies them for other replicas. It must do so without a second fsync for each trade, and still be correct after a
-//! crash. That is possible because the log is durable already: whatever the state loses can be applied again.
+//! crash. That is possible because the log is already durable: whatever the state loses can be replayed.
 //!
 //! # The parts
 //!
-//! [`ReplicatedState`] is the centre. It keeps the stocks and the open holds in memory, and everything in a RocksDB
+//! [`ReplicatedState`] is the core. It keeps the stocks and the open holds in memory, and everything in a RocksDB
 //! database ([`store`]). In a running replica, only openraft applies entries to it, through the [`adapter`].
 //!
 //! - [`order_rows`] packs orders into rows.
-//! - `reads.rs` answers queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
+//! - `reads.rs` serves queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
 //!   `index.rs` finds them by stock or by account.
 //! - [`recent`] remembers which stocks the newest entries have changed, for the catalog.
 //! - [`snapshot`] manages *checkpoints*: copies of the database, made of hard links, which serve as Raft's snapshots.
@@ -19,20 +19,20 @@
 //! # Example
 //!
 //! Entry 42 buys 3 of 100 mugs. [`ReplicatedState::apply`] lowers the stock in memory to 97. The new order, the outcome
-//! of its idempotency key and the stock join the *unwritten changes*. When many have gathered, or a reader calls
+//! of its idempotency key and the stock join the *unwritten changes*. When many have accumulated, or a reader calls
 //! [`ReplicatedState::flush_db`], they go to RocksDB in one write, together with the position "applied up to 42".
 //! RocksDB moves them to its files later. If the process crashes before that, the database opens at an earlier
-//! position, say 30. Raft then applies the entries from 31 on again, and they create the same orders.
+//! position, say 30. Raft then replays the entries from 31 on, and they create the same orders.
 //!
 //! # Invariants
 //!
-//! - The state depends on the log alone. Replicas at the same log index have the same orders, and so the same *digest*,
-//!   a hash over all orders.
+//! - Apply is deterministic: the state depends on the log alone. Replicas at the same log index have the same orders,
+//!   and so the same *digest*, a hash over all orders.
 //! - The database always holds the result of whole entries, together with the position of the last one.
 //! - The log is purged only up to a checkpoint, so state and log together always cover every entry.
 //! - A committed entry is never skipped. A replica that cannot apply one stops.
 //!
-//! Begin with [`ReplicatedState::apply`], then read [`store`].
+//! Start with [`ReplicatedState::apply`], then read [`store`].
 
 pub mod adapter;
 pub(crate) mod comparison;
@@ -167,7 +167,7 @@ impl ReplicatedState {
         }))
     }
 
-    /// Waits until the database fails, and returns the error. The replica must then stop, or it could answer that an
+    /// Waits until the database fails, and returns the error. The replica must then stop, or it could report that an
     /// acknowledged order does not exist.
     pub async fn failed(&self) -> Fault {
         let mut faults = self.faults.subscribe();
@@ -313,7 +313,7 @@ impl ReplicatedState {
     /// The cluster version that a leader writes into new log entries. It selects the rules by which they are applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         match self.inner().state.version {
-            // 0 means that no command has been applied yet. A new cluster has nothing to upgrade, so it begins with the
+            // 0 means that no command has been applied yet. A new cluster has nothing to upgrade, so it starts with the
             // newest version. All requests then work from its start, even if a member is down.
             0 => version::NEWEST,
             applied => applied,
@@ -335,7 +335,7 @@ impl ReplicatedState {
         self.inner().state.stocks.len()
     }
 
-    /// Answers operations without writing a log entry, for a leader that is short of disk space. Blocks.
+    /// Responds to operations without writing a log entry, for a leader that is short of disk space. Blocks.
     ///
     /// A repeated operation gets its stored outcome, and most new ones get [`Decision::NoSpace`]. The result is `None`
     /// for an operation that ends an open hold, which still needs an entry. Also returns the log index that must be

@@ -1,4 +1,4 @@
-//! Opens a state database with our settings for RocksDB.
+//! Opens a state database with our RocksDB options.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ const FILTER_PARTITION_BYTES: usize = 16 << 10;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its bloom filter may use.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
-/// Each write has its keys in order. With this option, the search for a key's place in the memtable begins at the key
+/// Each write has its keys in order. With this option, the search for a key's place in the memtable starts at the key
 /// before it, and not at the top of the skip list. RocksDB remembers one such place for each prefix, and all keys share
 /// the prefix of length 0. The crate `rocksdb` has no method for the option.
 const INSERT_NEAR_PREVIOUS_KEY: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
@@ -77,7 +77,7 @@ fn families() -> Vec<ColumnFamilyDescriptor> {
     table.set_partition_filters(true);
     plain.set_block_based_table_factory(&table);
     let mut hashed = plain.clone();
-    // Nearly every key that apply looks up is new. The filters answer these lookups without a search.
+    // Nearly every key that apply looks up is new. The filters resolve these lookups without a search.
     let one_filter_per_block = false;
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, one_filter_per_block);
     table.set_metadata_block_size(FILTER_PARTITION_BYTES);

@@ -1,8 +1,8 @@
-//! Puts one intact state together from several that are corrupt in different places, for a recovery.
+//! Assembles one intact state from several that are corrupt in different places, for a recovery.
 //!
 //! Orders and outcomes never change once they are written. So if one state cannot read some of them, any state that is
 //! at least as new can supply them; its later rows are left out. All other rows do change, so only a state that ends at
-//! the same log entry can supply those. The index is not copied, because the replicas build it again.
+//! the same log entry can supply those. The index is not copied, because the replicas rebuild it.
 
 use anyhow::{Result, ensure};
 use bazaar_shop::{apply::rows::INDEX, codec, order::StoredOutcome};

@@ -1,6 +1,6 @@
-//! Manages the directories of the state: the *generations* of the database, and its *checkpoints*. A generation is a
-//! directory with the live database; each snapshot from the leader starts a new one. A checkpoint is a frozen copy of
-//! the database, which can be sent to other replicas.
+//! Manages the state directories: the *generations* of the database, and its *checkpoints*. A generation is a directory
+//! with the live database; each snapshot from the leader starts a new one. A checkpoint is a frozen copy of the
+//! database, which can be sent to other replicas.
 //!
 //! `state/CURRENT` names the generation in use. A received snapshot becomes the next generation when `CURRENT` is
 //! durably replaced. The next start deletes all other generations. A backup is read from a temporary checkpoint.
@@ -111,7 +111,7 @@ impl Generations {
     }
 
     /// Finds the newest checkpoint. Call this after opening the database: both share files through hard links, and
-    /// corruption to the database must be reported first.
+    /// database corruption must be reported first.
     pub fn find_newest_checkpoint(&self) -> Result<()> {
         let mut found: Vec<(LastApplied, PathBuf)> = Vec::new();
         for directory in directories(&self.snapshots)? {
@@ -183,7 +183,7 @@ impl Generations {
         self.create(db, Newest::Corrupt).map(drop)
     }
 
-    /// Like [`Self::try_create`], but begins again if somebody deletes the directory `snapshots` meanwhile. That does not
+    /// Like [`Self::try_create`], but retries if somebody deletes the directory `snapshots` meanwhile. That does not
     /// harm the state, so it must neither stop the replica nor pass for corruption.
     fn create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
@@ -328,7 +328,7 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
     Ok(StateDb::position_in(&current_generation(&state)?)?.last_applied)
 }
 
-/// Reads the file `CURRENT` in a replica's directory `state`, and returns the directory of the generation that it names.
+/// Reads `CURRENT` in a replica's `state` directory, and returns the directory of the generation that it names.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
     let name = fs::read(&file).map_err(|error| Fault::corrupt(format!("cannot read {}: {error}", file.display())))?;
@@ -344,10 +344,7 @@ fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // If RocksDB's manifest file is truncated, a checkpoint opens as an earlier state. Only the name reveals that.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
-        bail!(Fault::corrupt(format!(
-            "the checkpoint {} ends at another entry than its name says",
-            checkpoint.display()
-        )));
+        bail!(Fault::corrupt(format!("the checkpoint {} does not end at the entry in its name", checkpoint.display())));
     }
     Ok(position)
 }

@@ -1,9 +1,9 @@
 //! The state database: orders, outcomes, stocks, baskets, accounts and the applied position in one RocksDB database.
 //!
 //! Each write changes only memory, is atomic and ends with a whole log entry. RocksDB later flushes all column families
-//! together (atomic flush), so the files always hold a prefix of the applied entries. There is no write-ahead log: after a
-//! crash the replica applies the rest from the Raft log again. That log is purged only up to a checkpoint, and creating
-//! one flushes first.
+//! together (atomic flush), so the files always hold a prefix of the applied entries. There is no write-ahead log:
+//! after a crash the replica replays the rest from the Raft log. That log is purged only up to a checkpoint, and
+//! creating one flushes first.
 
 use std::{
     path::{Path, PathBuf},
@@ -256,10 +256,10 @@ impl StateDb {
         let checksum = StocksChecksum::of(&stocks);
         let stocks = stocks.into_iter().map(|stock| (stock.name, stock)).collect();
         let version = self.read(META, VERSION_KEY)?.unwrap_or(0);
-        // A snapshot, a backup or a downgrade can bring a newer state without any record that this program rejects. As
+        // A snapshot, a backup or a downgrade can bring a newer state without any record that this binary rejects. As
         // the leader, it would then write entries of a version whose rules it does not know.
         if version > NEWEST {
-            let hint = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
+            let hint = format!("it has cluster version {version}, but this binary supports {NEWEST}; upgrade it");
             return Err(self.fault(META, Fault::new(FaultKind::Incompatible, hint)));
         }
         let holds =
@@ -404,7 +404,7 @@ impl StateDb {
 
     /// The digest over the orders 1 to `number`, or `None` if there are not that many.
     pub fn digest_at(&self, number: u64) -> Result<Option<Digest>, Fault> {
-        // A digest is stored every `DIGEST_EVERY_ORDERS` orders. Begin with the last one, and hash the orders after it.
+        // A digest is stored every `DIGEST_EVERY_ORDERS` orders. Start with the last one, and hash the orders after it.
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start: Option<Digest> =
             if stored == 0 { Some(Digest::default()) } else { self.read(META, &digest_key(stored))? };
@@ -425,8 +425,8 @@ impl StateDb {
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
         require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
-        // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is no corruption if
-        // one is deleted in between, and the next listing lacks it. Real corruption fails again.
+        // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is not
+        // corruption if one is deleted in between, and the next listing lacks it. Real corruption fails again.
         let linked = link().or_else(|first| link().map_err(|_| first));
         let created = match linked {
             // File systems report missing support for links in several ways, and RocksDB copies only after some of them.

@@ -1,4 +1,4 @@
-//! Runs a new cluster of the service, with TLS and tokens.
+//! Runs a new cluster with TLS and tokens.
 
 use anyhow::{Context, Result, ensure};
 use bazaar_cli::load::generator::Target;

@@ -1,4 +1,4 @@
-//! Sends the load of a row over HTTP, with the generator of `bazaar bench`.
+//! Sends a row's workload over HTTP, using the `bazaar bench` load generator.
 
 use std::time::Duration;
 

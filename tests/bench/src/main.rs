@@ -1,7 +1,7 @@
-//! `measure`: the program behind `scripts/measure/bench`.
+//! `measure`: the binary behind `scripts/measure/bench`.
 //!
 //! It parses the arguments and runs the measurements, which `lib.rs` introduces. After Ctrl-C or another signal, it
-//! stops all processes that the run has started.
+//! stops all processes that the run started.
 
 use std::process::ExitCode;
 

@@ -34,7 +34,7 @@ fn is_used(directory: &str) -> bool {
 
 /// Starts a run and waits for its first replica; returns the run and the directory of its cluster.
 fn run_with_a_replica() -> (Child, String) {
-    // The benchmark starts the programs, so they must be built from the current code.
+    // The benchmark starts the binaries, so they must be built from the current code.
     bazaar_harness::process::binary("bazaar");
     let mut run = Command::new(env!("CARGO_BIN_EXE_measure"))
         .args(["--quick", "--alone", "--only", "hot-mixed-5"])

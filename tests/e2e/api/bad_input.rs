@@ -109,7 +109,7 @@ fn mutated(rng: &mut StdRng, number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Sends bytes, closes the sending direction, and reads all answers.
+/// Sends bytes, closes the sending direction, and reads all responses.
 async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     // The service may close the connection before it has read everything.

@@ -1,4 +1,4 @@
-//! However often and whenever a key is sent, it trades once.
+//! Exactly-once retries: a key trades once, however often and whenever it is sent.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::LISTED_QUANTITY, refusal::read_error};

@@ -1,4 +1,4 @@
-//! A cluster with the highest number of stocks, or the highest volume.
+//! A cluster with the maximum number of stocks or the maximum volume.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 /// Simultaneous readers of each listener.
 const READERS: usize = 4;
 
-/// The processor time, in clock ticks, that a process has spent outside the kernel: in its main thread, and in total.
+/// The CPU time, in clock ticks, that a process has spent outside the kernel: in its main thread, and in total.
 fn user_ticks(pid: u32) -> Result<[u64; 2]> {
     let read = |path: String| -> Result<u64> {
         let stat = fs::read_to_string(path)?;

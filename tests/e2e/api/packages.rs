@@ -1,4 +1,4 @@
-//! The packages for Python and TypeScript, installed as their users do, and the example shop.
+//! The Python and TypeScript client libraries, installed as users install them, and the example shop.
 
 use std::{fs, time::Duration};
 
@@ -18,8 +18,8 @@ const TRADES: usize = 60;
 /// Installs the package into the directory `venv`.
 pub(super) const INSTALL_PYTHON: &str =
     r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-/// Installs the package, and compiles the programs in the current directory. It uses a copy, because npm builds in the directory
-/// of the package.
+/// Installs the client library and compiles the examples in the current directory. It uses a copy, because npm builds
+/// in the directory of the package.
 pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
     tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
     echo '{"type": "module"}' >package.json; npm install --no-audit ./package
@@ -40,7 +40,7 @@ fn numbers(output: &str, word: &str) -> Vec<u64> {
 }
 
 /// `install` prepares the directory, `run` starts a program there without its extension, and `buy` is the file for the
-/// first code in the README of the package.
+/// first code block in the library's README.
 async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
     let mut cluster = Cluster::prepare("")?.with_frontends(2);
     cluster.enable_tls_and_tokens()?;

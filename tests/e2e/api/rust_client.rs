@@ -1,4 +1,4 @@
-//! The client library for Rust, against real processes.
+//! The Rust client library, against real processes.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,4 +1,4 @@
-//! Following the stream of orders across a failover.
+//! Following the order stream across a failover.
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, openapi, wait::WAIT_MAX};

@@ -1,4 +1,4 @@
-//! Baskets, holds, returns and accounts in the commands, in `bazaar check` and in backups.
+//! Baskets, holds, returns and accounts in the CLI, in `bazaar check` and in backups.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ use bazaar_shop::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Runs `bazaar` in a shell, and requires an exit code. Returns standard output, followed by standard error.
+/// Runs `bazaar` in a shell, and requires an exit code. Returns stdout, followed by stderr.
 fn exits(cluster: &Cluster, code: i32, line: &str) -> Result<String> {
     let mut shell = Command::new("bash");
     shell.args(["-c", &format!("\"$0\" {line}")]).arg(binary("bazaar")).current_dir(cluster.directory());

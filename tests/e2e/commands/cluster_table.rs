@@ -1,4 +1,4 @@
-//! Each verb of `bazaar cluster`, on each kind of target, in each state of that target.
+//! Each `bazaar cluster` subcommand, on each kind of target, in each state of that target.
 
 use std::fs;
 

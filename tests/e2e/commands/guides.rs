@@ -1,4 +1,4 @@
-//! The commands of the guides work as they are written.
+//! The commands in the guides work as written.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! What `bazaar cluster` and the replicas tell of a fault: the election, a lost majority, and a partition.
+//! How `bazaar cluster` and the replicas report a fault: the election, a lost majority, and a partition.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What happens to a cluster on a laptop: deleted data, taken ports, a second cluster, and pasted advice.
+//! What happens to a cluster on a laptop: deleted data, ports in use, a second cluster, and pasted hints.
 
 use std::{fs, net::TcpListener, process::Command};
 

@@ -1,4 +1,4 @@
-//! `bazaar cluster`, also with simultaneous commands and a wrong configuration.
+//! `bazaar cluster`, including concurrent commands and an invalid configuration.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! The command `bazaar`, and the guides that use it.
+//! The `bazaar` CLI, and the guides that use it.
 
 mod backup;
 mod baskets;

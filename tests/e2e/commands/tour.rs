@@ -44,9 +44,9 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     let Finished { status, out, err: progress } = run(bazaar(&cluster, &["tour", "--yes", "--output", "json"]))?;
     ensure!(status.success(), "{status}\n{progress}\n{out}");
     let report: Value = serde_json::from_str(&out)?;
-    let promises = report["promises"].as_array().context("no promises in the report")?;
-    ensure!(report["ok"] == true && promises.len() == 10, "{report}");
-    ensure!(promises.iter().all(|promise| promise["passed"] == true), "{report}");
+    let guarantees = report["guarantees"].as_array().context("no guarantees in the report")?;
+    ensure!(report["ok"] == true && guarantees.len() == 10, "{report}");
+    ensure!(guarantees.iter().all(|guarantee| guarantee["passed"] == true), "{report}");
     for expected in [
         "1 of 7",
         "7 of 7",

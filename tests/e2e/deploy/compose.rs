@@ -1,4 +1,4 @@
-//! Parses the parts of `compose.yaml` and the `Dockerfile` that matter for the start of a container.
+//! Parses the parts of `compose.yaml` and the `Dockerfile` that affect container startup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

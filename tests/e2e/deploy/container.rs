@@ -1,7 +1,7 @@
-//! Runs containers without a container engine. Each program runs as process 1 in its own namespaces, with the environment,
+//! Runs containers without a container engine. Each binary runs as PID 1 in its own namespaces, with the environment,
 //! user and files from `compose.yaml` and the `Dockerfile`.
 //!
-//! The image contains this machine's `/usr` and the built programs, or the files in the directory `BAZAAR_IMAGE_ROOT`.
+//! The image contains this machine's `/usr` and the built binaries, or the files in the directory `BAZAAR_IMAGE_ROOT`.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,9 @@ use bazaar_harness::{
 
 use super::compose::{Image, Service};
 
-/// Prepares the container's files and starts its program. Arguments: an empty directory for the container's root, the image's
-/// directory (may be empty), the directory of the built programs, the hosts file, `SOURCE=TARGET` for each volume, `--`, the program.
+/// Prepares the container's files and starts its program. Arguments: an empty directory for the container's root, the
+/// image's directory (may be empty), the directory of the built binaries, the hosts file, `SOURCE=TARGET` for each
+/// volume, `--`, the program.
 const ENTER: &str = r#"
 set -e
 root=$1 image=$2 binaries=$3 hosts=$4

@@ -71,7 +71,7 @@ fn configured_addresses_are_services_of_compose() -> Result<()> {
 
 #[test]
 fn the_image_contains_all_programs_of_compose() -> Result<()> {
-    // The image installs the Debian package, which contains the programs that the scripts build.
+    // The image installs the Debian package, which contains the binaries that the scripts build.
     let scripts = fs::read_to_string(project().join("scripts/lib.sh"))?;
     let packed = scripts.lines().find_map(|line| line.strip_prefix("programs=(")?.strip_suffix(')'));
     let packed = packed.context("scripts/lib.sh has no list of programs")?;

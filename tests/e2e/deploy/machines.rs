@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks under "Three machines" in `docs/guides/deploy.md` as they are written, in network namespaces with the
+//! Runs the `sh` blocks under "Three machines" in `docs/guides/deploy.md` as written, in network namespaces with the
 //! guide's addresses. The bundles, the firewall, and the commands, users and variables of the systemd units are real;
 //! `machines.sh` stands in for ssh, apt and systemd.
 

@@ -1,4 +1,5 @@
-//! Runs the services of `compose.yaml` without a container engine, each with its own program, environment, files and user.
+//! Runs the services of `compose.yaml` without a container engine, each with its own binary, environment, files and
+//! user.
 
 mod compose;
 mod container;
@@ -218,7 +219,7 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
     let second = project.bought("second").await?;
     project.up().await?;
     project.wait_joining(wiped).await?;
-    // The init service may have run before the replica answered.
+    // The init service may have run before the replica responded.
     let output = project.bazaar(&["init"]).await?;
     let id = wiped.rsplit('-').next().context("the replica has no number")?;
     ensure!(output.contains(&format!("replica {id} has a new data directory and does not vote")), "{output}");

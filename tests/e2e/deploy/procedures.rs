@@ -1,4 +1,4 @@
-//! Runs the blocks for Docker Compose in the guides as they are written.
+//! Runs the Docker Compose blocks in the guides as written.
 
 use std::{fs, process::Stdio};
 
@@ -131,13 +131,13 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 
-    // Once the replicas may start, a repetition must keep their trades.
+    // Once the replicas may start, a rerun must keep their trades.
     let restore = project.restore_with_consent().await?;
     let interrupted = project.follow_until(&restore, |call| call.contains("\tup\t"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
     ensure!(number == 2, "the cluster of the first restore is back");
-    // Once the record may be gone, the script must not ask for another repetition.
+    // Once the record may be gone, the script must not ask for another rerun.
     let interrupted = project.follow_until(&restore, |call| call.contains("rm -f order-?/restore-placed; sync"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "do not restore again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;

@@ -1,4 +1,4 @@
-//! Prometheus collects the metrics of a cluster with TLS and tokens, with the settings from the guide to operations.
+//! Prometheus scrapes a cluster with TLS and tokens, using the settings from the operations guide.
 
 use std::fs;
 

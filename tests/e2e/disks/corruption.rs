@@ -1,4 +1,4 @@
-//! Repairs and their limits, corruption that is found while a replica runs, and replicas whose orders differ.
+//! Repairs and their limits, corruption found at runtime, and replicas whose orders differ.
 
 use std::fs;
 

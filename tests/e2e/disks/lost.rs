@@ -1,4 +1,4 @@
-//! Data directories that are incomplete, missing, old or of another cluster.
+//! Data directories that are incomplete, missing, stale or from another cluster.
 
 use std::{fs, path::PathBuf};
 

@@ -60,7 +60,7 @@ fn orders_table(state: &Path) -> Result<PathBuf> {
 
 /// Stops a replica, and compacts its log and its state into one table file for each column family.
 ///
-/// Call this before you corruption a table. Otherwise RocksDB rewrites the tables soon after the next start, and the test
+/// Call this before you corrupt a table. Otherwise RocksDB rewrites the tables soon after the next start, and the test
 /// may corrupt a file that is no longer in use.
 async fn stop_and_compact(cluster: &mut Cluster, id: u64) -> Result<()> {
     let data = cluster.data(Name::Replica(id));

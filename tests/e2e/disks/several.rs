@@ -22,7 +22,7 @@ async fn with_corrupt_orders(corrupt: &[u64]) -> Result<Cluster> {
         cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(id))).send().await?.error_for_status()?;
         purged(&cluster, id).await?;
     }
-    // A replica that has been repaired three times begins no other repair. Without this, the first replica could be
+    // A replica that has been repaired three times starts no further repair. Without this, the first replica could be
     // repaired, or make the next one notice its corruption and restart, before the test has asked that one.
     let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("corrupt-{number}")));
     let earlier_repairs: Vec<_> = corrupt.iter().flat_map(copies).collect();
@@ -58,8 +58,9 @@ async fn corrupt_orders_of_the_leader_and_a_follower_are_replaced_without_a_chan
 async fn without_an_intact_state_no_repair_begins_and_trades_go_on() -> Result<()> {
     let cluster = with_corrupt_orders(&REPLICAS).await?;
     for id in REPLICAS {
-        let waits =
-            format!("replica {id} has corrupt data, and votes until it is repaired: the repair waits for an intact");
+        let waits = format!(
+            "replica {id} has corrupt data, and votes until it is repaired: the repair is waiting for an intact"
+        );
         cluster.wait_status(&waits).await?;
     }
     let (status, order) = cluster.trade("new", "S1", "buy", 1).await?;
@@ -211,7 +212,7 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
         fs::rename(cluster.data(Name::Replica(id)).join("raft"), cluster.directory().join(format!("gone-{id}")))?;
     }
     for id in REPLICAS {
-        // The first one to notice can begin its repair before the others have stopped.
+        // The first one to notice can start its repair before the others have stopped.
         let has_restarted = || async {
             cluster.health(id).await.ok().filter(|health| health.is_corrupt() || health.corrupt_copies > 0)
         };

@@ -190,7 +190,7 @@ impl Table {
         cluster.launch(last, false)?;
         cluster.wait_scrubbed(VICTIM).await?;
         cluster.wait_status("Healthy").await?;
-        // The leader answers the reads, so this checks the victim's own copy.
+        // The leader serves the reads, so this checks the victim's own copy.
         cluster.transfer(VICTIM).await?;
         let (status, answer) = cluster.trade("next", "S1", "buy", 1).await?;
         ensure!(

@@ -1,4 +1,4 @@
-//! Full disks, failing syncs, and systems on which snapshots need a workaround.
+//! Full disks, failing fsyncs, and systems on which snapshots need a workaround.
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
@@ -26,7 +26,7 @@ async fn limit_file_size(leads: bool) -> Result<()> {
     }
     let (error, records) = trade_until_exit(&mut cluster, id, &[1, 70]).await?;
     let data = cluster.data(Name::Replica(id)).display().to_string();
-    ensure!(error.contains(&data) && error.contains("make room on the disk and start the replica again"), "{error}");
+    ensure!(error.contains(&data) && error.contains("free up disk space and restart the replica"), "{error}");
     check_the_rest(&cluster, &records).await?;
     cluster.restart(Name::Replica(id)).await?;
     trade(&cluster, "50").await?;
@@ -137,7 +137,7 @@ async fn fail_syncs(leads: bool) -> Result<()> {
     let (error, records) = trade_until_exit(&mut cluster, id, &[70]).await?;
     let directory = cluster.data(name).join("raft");
     ensure!(error.contains(&format!("cannot sync the Raft log in {}", directory.display())), "{error}");
-    ensure!(error.contains("check the disk and start the replica again"), "{error}");
+    ensure!(error.contains("check the disk and restart the replica"), "{error}");
     check_the_rest(&cluster, &records).await?;
     cluster.shim()?.fail_syncs(name, false)?;
     cluster.restart(name).await?;

@@ -1,5 +1,5 @@
-//! Clients trade and read without a pause while the catalog and frontends are killed, frozen or set back to old data. No
-//! answer may be stale.
+//! Clients trade and read continuously while the catalog and frontends are killed, frozen or rolled back to old data.
+//! No response may be stale.
 
 use std::{fs, path::Path, sync::Arc, time::Instant};
 

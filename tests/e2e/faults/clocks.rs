@@ -1,4 +1,4 @@
-//! Holds while the wall clock of a leader is wrong.
+//! Holds while a leader's wall clock is wrong.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, wait_until};

@@ -1,4 +1,4 @@
-//! A catalog or frontend that delays trades loses its lease, is named, and gets the lease back when it has recovered.
+//! A catalog or frontend that delays trades loses its lease, is reported, and regains the lease when it recovers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The service keeps running when logs cannot be written, when open files or threads run out, and under slow clients.
+//! The service keeps running when logs cannot be written, when file descriptors or threads run out, and under slow
+//! clients.
 
 use std::{
     fs::{self, File},
@@ -25,7 +26,7 @@ async fn unwritable_logs_and_traces_do_not_block_processes() -> Result<()> {
     let _reader = File::options().read(true).write(true).open(&pipe)?;
     let into = format!("of={}", pipe.display());
     Command::new("dd").args(["if=/dev/zero", &into, "oflag=nonblock", "bs=4096"]).stderr(Stdio::null()).status()?;
-    // Accepts connections, but never answers.
+    // Accepts connections, but never responds.
     let collector = TcpListener::bind("127.0.0.1:0")?;
     let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://{}", collector.local_addr()?);
     for name in cluster.names() {

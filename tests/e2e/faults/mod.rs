@@ -1,4 +1,4 @@
-//! The guarantees hold while processes crash, hang or are cut off.
+//! The guarantees hold while processes crash, hang or are partitioned.
 
 mod caches;
 mod clocks;

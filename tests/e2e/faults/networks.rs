@@ -1,4 +1,5 @@
-//! Distant machines and narrow links, with TLS and tokens. `scripts/check/chaos` judges the speed on such networks.
+//! High-latency and low-bandwidth links, with TLS and tokens. `scripts/check/chaos` checks performance on such
+//! networks.
 
 use std::{cell::Cell, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Network partitions. Clients trade and read without a pause while links between processes are cut. Trades must succeed where
-//! that is possible, and no response may be stale.
+//! Network partitions. Clients trade and read continuously while links between processes are cut. Trades must succeed
+//! where possible, and no response may be stale.
 
 use std::{sync::Arc, time::Duration};
 
@@ -100,8 +100,8 @@ impl Fixture {
         self.traffic.finish(&self.cluster).await
     }
 
-    /// Sends an order read and a trade to an isolated replica, which must reject both or not answer. Returns its response to the
-    /// trade, if any.
+    /// Sends an order read and a trade to an isolated replica, which must reject both or not respond. Returns its
+    /// response to the trade, if any.
     async fn check_refusals(&self, id: u64, key: &str) -> Result<Option<Value>> {
         let url = self.cluster.url_of(Name::Replica(id));
         let order = format!("{url}/orders/{}", self.traffic.last_order()?);
@@ -155,7 +155,7 @@ async fn cut_off_leader(cut: Cut) -> Result<()> {
     answers.push(("directly-2", fixture.check_refusals(old, "directly-2").await?));
     fixture.heal()?;
     fixture.wait_follower(old, new).await?;
-    // A trade answered with "not applied" must not exist. Any other may exist, and a retry must not trade again.
+    // A trade reported as "not applied" must not exist. Any other may exist, and a retry must not trade again.
     for (key, body) in answers {
         let (status, found) = fixture.cluster.get(&format!("{}/orders/by-key/{key}", fixture.cluster.url())).await?;
         let denied = body.is_some_and(|body| body["error"]["outcome"] == "not_applied");
@@ -265,7 +265,7 @@ async fn cut_off_catalog(from_all: bool) -> Result<()> {
     // The first trade after the cut waits until all leases have expired, later ones do not wait.
     fixture.frontend.wait_trades().await?;
     fixture.catalog.wait_refused_lookup().await?;
-    // The leader answers the lookups that the catalog refuses.
+    // The leader serves the lookups that the catalog refuses.
     fixture.frontend.wait_lookups().await?;
     fixture.frontend.wait_undelayed_trades().await?;
     ensure!(fixture.cluster.leader().await? == leader, "another replica leads");

@@ -13,7 +13,7 @@ async fn without_a_quorum_trades_are_rejected_and_stale_lookups_succeed() -> Res
     for id in &followers {
         cluster.kill(Name::Replica(*id));
     }
-    // The leader notices that no other replica answers, and stops accepting trades.
+    // The leader notices that no other replica responds, and stops accepting trades.
     let health = format!("{}/health", cluster.url_of(Name::Replica(leader)));
     wait_until("the leader is no longer ready", || async {
         cluster.get(&health).await.ok().filter(|(_, health)| health["data"]["ready"] == false)
@@ -47,7 +47,7 @@ async fn a_suspended_leader_returns_nothing_stale_when_it_resumes() -> Result<()
     let (status, body) = cluster.trade("meanwhile", "S3", "buy", 5).await?;
     ensure!(status == 200, "another leader should have accepted the trade: {status} {body}");
     cluster.signal(Name::Replica(suspended), "CONT")?;
-    // Ask the old leader as soon as it can answer. It must not deny the order.
+    // Ask the old leader as soon as it can respond. It must not deny the order.
     let (status, body) = cluster.get(&format!("{}/orders/1", cluster.url_of(Name::Replica(suspended)))).await?;
     let has_stepped_back = ["not_leader", "no_leader", "no_quorum"].iter().any(|kind| body["error"]["kind"] == *kind);
     ensure!(has_stepped_back || body["data"]["key"] == "meanwhile", "the old leader answers {status} {body}");

@@ -1,4 +1,4 @@
-//! The shim simulates power failures, failing and slow syncs, and clock jumps correctly.
+//! The shim simulates power failures, failing and slow fsyncs, and clock jumps correctly.
 
 use std::{
     fs,

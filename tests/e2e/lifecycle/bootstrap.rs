@@ -116,7 +116,7 @@ async fn repeated_and_simultaneous_inits_create_one_cluster() -> Result<()> {
 async fn init_needs_all_replicas() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
     cluster.kill(Name::Replica(2));
-    cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 does not answer").await?;
+    cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 does not respond").await?;
     ensure!(bootstrap_status(&cluster, 1).await?["prepared"].is_null(), "replica 1 accepted a plan without replica 2");
     cluster.launch(Name::Replica(2), false)?;
     let output = init(&cluster).await?;

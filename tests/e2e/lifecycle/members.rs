@@ -105,7 +105,7 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
     for name in others {
         cluster.kill(name);
     }
-    // The only replica that answers has never heard of replica 4.
+    // The only replica that responds has never heard of replica 4.
     cluster.launch(Name::Replica(1), false)?;
     let members = format!("{}/admin/members", cluster.admin_url(1));
     wait_until("replica 1 answers", || async { cluster.get(&members).await.ok().filter(|(status, _)| *status == 200) })

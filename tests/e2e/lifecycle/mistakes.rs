@@ -1,4 +1,4 @@
-//! After an unusual step of an operator, the service gives the right answer or none.
+//! After an unusual operator action, the service responds correctly or not at all.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A cluster is created, changes its members, and is upgraded.
+//! Cluster bootstrap, membership changes and upgrades.
 
 mod bootstrap;
 mod members;

@@ -1,4 +1,4 @@
-//! The programs run on processors without optional instructions, such as the generic ones of virtual machines.
+//! The binaries run on CPUs without optional instructions, such as the generic ones of virtual machines.
 
 use std::env::consts::ARCH;
 

@@ -1,4 +1,4 @@
-//! This version reads the files of every release. `scripts/build/freeze` has written them to `tests/released`.
+//! This version reads the files of every release. `scripts/build/freeze` wrote them to `tests/released`.
 
 use std::{net::TcpListener, process::Command};
 

@@ -1,4 +1,4 @@
-//! A cluster can be upgraded process by process, in any order, while clients trade. `scripts/check/upgrade` builds an
+//! Rolling upgrades work in any order, while clients trade. `scripts/check/upgrade` builds an
 //! earlier version and runs those tests.
 
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::wait_success, wait_until};
 use serde_json::{Value, json};
 
-/// The directory with the programs of the earlier version.
+/// The directory with the binaries of the earlier version.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
 /// More requests than a test can send. SIGTERM ends the workload, which then still checks its orders.
 const ENDLESS: &str = "100000000";

@@ -1,4 +1,4 @@
-//! The status counts a replica as a spare only if the cluster could really go on with it.
+//! The status counts a replica as a spare only if the cluster could really continue with it.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{
@@ -79,7 +79,7 @@ async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> 
     // A slow disk still counts, because it can take part in an election.
     for (delay_ms, spare, problem) in [
         (800, "can lose 1 more replica", "is slow"),
-        (600_000, "cannot lose another replica", "does not complete writes"),
+        (600_000, "cannot lose another replica", "is not completing writes"),
     ] {
         cluster.shim()?.slow_syncs(Name::Replica(id), Some(delay_ms))?;
         cluster.wait_status(&format!("{spare}; the disk of replica {id} {problem}")).await?;

@@ -1,4 +1,4 @@
-//! The view Market of the dashboard in a real browser: search, baskets, holds, returns and accounts.
+//! The dashboard's Market view in a real browser: search, baskets, holds, returns and accounts.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, tokens::tokens_file};

@@ -537,7 +537,7 @@ async fn a_playground_isolates_and_pauses_the_selected_process() -> Result<()> {
     page.click("#hold").await?;
     page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
     page.wait_for("its place is marked", "!!document.querySelector('td.overwritten .committed')").await?;
-    page.wait_for_text("#entry", "This has overwritten the entry of term").await?;
+    page.wait_for_text("#entry", "This overwrote the entry of term").await?;
 
     for (process, running) in [("1", "kill pause restart isolate"), ("catalog", "kill pause restart")] {
         let node = format!("#part-cluster [data-node='{process}']");

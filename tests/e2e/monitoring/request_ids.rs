@@ -53,31 +53,25 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
         assert_eq!(trade(&cluster, &id).await.unwrap(), StatusCode::OK);
         cluster.signal(Name::Frontend(2), "CONT").unwrap();
         // A line can reach the log a moment after the response.
-        let logged =
-            wait_line(&cluster, Name::Catalog, &id, "trades waited long for frontends to drop their cached stocks");
+        let logged = wait_line(&cluster, Name::Catalog, &id, "trades were delayed by slow cache invalidation");
         tokio::time::timeout(std::time::Duration::from_secs(2), logged).await.is_ok().then_some(id.clone())
     })
     .await?;
     let leader = Name::Replica(cluster.leader().await?);
     for (name, message) in [
         (Name::Frontend(1), "slow request"),
-        (leader, "trades were answered slowly"),
+        (leader, "slow response to trades"),
         (leader, "publishing to the catalog was slow or failed"),
-        (Name::Catalog, "trades waited long for frontends to drop their cached stocks"),
+        (Name::Catalog, "trades were delayed by slow cache invalidation"),
     ] {
         wait_line(&cluster, name, id, message).await?;
     }
-    let work = wait_line(&cluster, Name::Frontend(1), id, "a request to the leader took long or failed").await?;
+    let work = wait_line(&cluster, Name::Frontend(1), id, "a request to the leader was slow or failed").await?;
     assert_eq!(work["sent_as"], *id, "nobody else traded");
-    let index = wait_line(&cluster, leader, id, "trades were answered slowly").await?["index"].clone();
-    let exposed = wait_line(
-        &cluster,
-        Name::Catalog,
-        id,
-        "trades waited long for frontends to drop their cached stocks",
-    )
-    .await?["index"]
-        .clone();
+    let index = wait_line(&cluster, leader, id, "slow response to trades").await?["index"].clone();
+    let exposed =
+        wait_line(&cluster, Name::Catalog, id, "trades were delayed by slow cache invalidation").await?["index"]
+            .clone();
     assert!(exposed.as_u64() >= index.as_u64(), "the catalog logged index {exposed}, but the trade has index {index}");
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Every route of every listener × every kind of caller, in every configuration that the programs accept.
+//! Every route of every listener × every kind of caller, in every configuration that the binaries accept.
 //!
-//! The tables state what docs/reference/permissions.md promises. The routes are found in the running programs, so a new route fails
-//! these tests until it has a row.
+//! The tables state what docs/reference/permissions.md guarantees. The routes are discovered from the running servers,
+//! so a new route fails these tests until it has a row.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -287,13 +287,13 @@ fn filled(path: &str) -> String {
     path.split('/').map(|part| if part.starts_with('{') { "1" } else { part }).collect::<Vec<_>>().join("/")
 }
 
-/// The routes of a listener. Its description omits some, such as legacy forms, so all paths in the program's source are
-/// tried as well. No route has the method `TRACE`, so a path that exists answers with its methods.
+/// The routes of a listener. Its description omits some, such as legacy forms, so all paths in the server's source are
+/// tried as well. No route has the method `TRACE`, so a path that exists responds with its methods.
 async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTreeSet<String>> {
     let description: Value = cluster.client().get(format!("{url}/openapi.json")).send().await?.json().await?;
     let mut paths = description["paths"].as_object().into_iter().flatten().map(|(path, _)| filled(path)).collect();
     add_paths(&project().join(source).join("src"), &Regex::new(r#""(/[\w/.{}*-]*)""#)?, &mut paths)?;
-    // Shared code also mentions paths of other programs, which a route with a parameter would answer.
+    // Shared code also mentions paths of other servers, which a route with a parameter would match.
     add_paths(
         &project().join("common/runtime/src"),
         &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,

@@ -1,4 +1,4 @@
-//! The log says who has asked for an operator's action, and whose credentials were refused.
+//! The log records who requested an operator action, and whose credentials were refused.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, refusal::read_error};
@@ -14,7 +14,7 @@ async fn the_log_names_the_caller_of_each_action_of_an_operator() -> Result<()> 
     let (leader, followers) = cluster.leader_and_followers().await?;
     let url = |path: &str| format!("{}/admin/{path}", cluster.admin_url(leader));
     let post = |path: &str| cluster.client().post(url(path));
-    let transfer = format!("transfer the leadership to replica {}", followers[0]);
+    let transfer = format!("transfer leadership to replica {}", followers[0]);
     for (request, action, has_token) in [
         (cluster.client().get(url("backup")), "send a backup", false),
         (post("snapshot"), "take a snapshot", true),

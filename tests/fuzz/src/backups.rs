@@ -1,4 +1,4 @@
-//! Fuzzes the reader of backup files, also with valid checksums, so that the code after those checks is reached.
+//! Fuzzes the backup reader, also with valid checksums, so that the code after those checks is reached.
 
 use std::{
     cell::RefCell,

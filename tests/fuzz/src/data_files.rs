@@ -1,4 +1,4 @@
-//! Fuzzes the small files in a replica's data directory. A corrupt one must prevent the start, and no other file may be
+//! Fuzzes the small files in a replica's data directory. A corrupt one must prevent startup, and no other file may be
 //! deleted because of it.
 
 use std::{

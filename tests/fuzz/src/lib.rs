@@ -1,11 +1,11 @@
 //! Fuzz targets: functions that feed arbitrary bytes to our code, and panic if they find a bug.
 //!
-//! A target treats its bytes as a peer's message, as a file, or as a sequence of commands. For example, the target of
-//! the state machine turns them into log entries, applies those, and compares the result with a simple model. Each
-//! target comes with valid inputs, its *seeds*, from which the fuzzer starts.
+//! A target treats its bytes as a peer's message, as a file, or as a sequence of commands. For example, the state
+//! machine target turns them into log entries, applies those, and compares the result with a simple model. Each target
+//! comes with valid inputs, its *seeds*, from which the fuzzer starts.
 //!
-//! `scripts/check/fuzz` runs the targets with libFuzzer. An ordinary test replays the inputs that are kept in
-//! `tests/fuzz/corpus`. Begin reading at [`Target`] and the list [`TARGETS`]; `docs/internals/reliability.md` has the
+//! `scripts/check/fuzz` runs the targets with libFuzzer. An ordinary test replays the inputs in
+//! `tests/fuzz/corpus`. Start at [`Target`] and the list [`TARGETS`]; `docs/internals/reliability.md` has the
 //! results.
 
 mod backups;

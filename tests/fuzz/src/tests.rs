@@ -1,4 +1,4 @@
-//! Runs the fuzz targets on the inputs in `tests/fuzz/corpus`, on the seeds, and on random changes to them.
+//! Runs the fuzz targets on the inputs in `tests/fuzz/corpus`, on the seeds, and on random mutations of them.
 
 use std::fs;
 

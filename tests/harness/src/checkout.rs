@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of a document as they are written. The cluster gets free ports, and the longer timeouts of tests.
+//! Runs the `sh` blocks of a document as written. The cluster gets free ports and the longer test timeouts.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 
@@ -37,7 +37,7 @@ pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {
     Ok(sections)
 }
 
-/// A copy of the repository's configuration and scripts, with the built programs. Dropping it stops its clusters.
+/// A copy of the repository's configuration and scripts, with the built binaries. Dropping it stops its clusters.
 pub struct Checkout {
     directory: TempDir,
     ports: Ports,
@@ -56,7 +56,7 @@ impl Checkout {
         fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
         symlink(binary("bazaar").parent().context("the program is in no directory")?, path("target/release"))?;
         symlink(project().join("scripts/cluster"), path("scripts/cluster"))?;
-        // The programs are built already.
+        // The binaries are built already.
         let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
         let done = "install_missing() { :; }; build() { :; }\n";
         fs::write(path("scripts/lib.sh"), library + done)?;

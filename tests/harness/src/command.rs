@@ -1,4 +1,4 @@
-//! Runs a command with a time limit, and keeps its standard output and standard error apart.
+//! Runs a command with a timeout, capturing stdout and stderr separately.
 
 use std::{
     fs::{self, File},

@@ -1,13 +1,13 @@
 //! Runs real clusters in temporary directories, for `tests/smoke`, `tests/e2e`, chaos and the benchmarks.
 //!
-//! Begin reading at [`cluster`], which starts the replicas, the catalog and the frontends as child processes. Many
+//! Start at [`cluster`], which starts the replicas, the catalog and the frontends as child processes. Many
 //! clusters can run at once, because [`ports`] gives each its own ports.
 //!
-//! A typical test starts a cluster, puts it under load with [`traffic`], and disturbs it, by killing a process or with
-//! one of the [`faults`] of disks, clocks and networks. At the end, `tests/oracle` checks every response that the
-//! clients got. [`chaos`] does the same with random faults.
+//! A typical test starts a cluster, puts it under load with [`traffic`], and kills a process or injects disk, clock or
+//! network [`faults`]. At the end, `tests/oracle` checks every response that the clients got. [`chaos`] does the same
+//! with random faults.
 //!
-//! Tests wait for a condition, with a time limit, and never for a fixed time. So they also pass on a busy machine.
+//! Tests wait for a condition with a timeout, never for a fixed time, so they also pass on a busy machine.
 
 pub mod chaos;
 pub mod checkout;

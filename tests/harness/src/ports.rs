@@ -1,4 +1,4 @@
-//! Ports for clusters that run at the same time in several threads, processes or checkouts, also of different users.
+//! Ports for clusters that run concurrently in several threads, processes or checkouts, even across users.
 
 use std::{
     net::{Ipv4Addr, TcpListener},
@@ -27,7 +27,7 @@ impl Ports {
     pub fn take() -> Result<Self> {
         for first in (ALL_PORTS.start..ALL_PORTS.end - PORTS_EACH).step_by(usize::from(PORTS_EACH) + 1) {
             let Ok(reservation) = TcpListener::bind((Ipv4Addr::LOCALHOST, first + PORTS_EACH)) else { continue };
-            // Other programs, and the processes that a killed test has left, use ports without a reservation.
+            // Other processes, and the processes that a killed test has left, use ports without a reservation.
             if (first..first + PORTS_EACH).all(|port| try_bind(port).is_ok()) {
                 return Ok(Self { first, _reservation: reservation });
             }

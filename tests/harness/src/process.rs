@@ -25,11 +25,11 @@ use crate::{
 
 /// What tests start.
 const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
-/// The scripts set this variable to the directory with the programs that they have just built. It saves a call of Cargo
+/// The scripts set this variable to the directory with the binaries that they have just built. It saves a call of Cargo
 /// in each test process.
 const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 
-/// Path of a program of this repository. In a test, the first call builds the programs from the current sources, with
+/// Path of a workspace binary. In a test, the first call builds the binaries from the current sources, with
 /// the profile of the test.
 ///
 /// # Panics
@@ -38,7 +38,7 @@ pub fn binary(name: &str) -> PathBuf {
     static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
         let own = env::current_exe()?;
         let directory = own.parent().context("a program lies in a directory")?;
-        // Tools such as chaos are next to the programs, and their scripts have built both.
+        // Tools such as chaos are next to the binaries, and their scripts have built both.
         if directory.join(PROGRAMS[0]).exists() {
             return Ok(directory.into());
         }
@@ -46,7 +46,8 @@ pub fn binary(name: &str) -> PathBuf {
             return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
-        // The place of the running program does not tell the profile: examples in doc comments are in a temporary directory.
+        // The path of the running binary does not reveal the profile: examples in doc comments are in a temporary
+        // directory.
         let build = Path::new(env!("OUT_DIR")).ancestors().find(|directory| directory.ends_with("build"));
         let programs = build.and_then(Path::parent).context("OUT_DIR is not below a directory 'build'")?;
         build_programs(programs)?;
@@ -55,7 +56,8 @@ pub fn binary(name: &str) -> PathBuf {
     DIRECTORY.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
 }
 
-/// The programs inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real cluster.
+/// The binaries inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real
+/// cluster.
 fn refuse_settings() -> Result<()> {
     match env::vars_os().find(|(name, _)| name.as_encoded_bytes().starts_with(b"BAZAAR_")) {
         Some((name, _)) => bail!("{} is set; unset it, or use scripts/test, which ignores it", name.display()),
@@ -63,8 +65,8 @@ fn refuse_settings() -> Result<()> {
     }
 }
 
-/// Builds the programs into a directory such as `target/debug`. For a test, Cargo builds only the programs of the test's
-/// own package, so without this the test would run old programs or find none.
+/// Builds the binaries into a directory such as `target/debug`. For a test, Cargo builds only the binaries of the
+/// test's own package, so without this the test would run old binaries or find none.
 fn build_programs(directory: &Path) -> Result<()> {
     let name = directory.file_name().context("the directory has no name")?;
     let mut cargo = Command::new(env!("CARGO"));
@@ -85,7 +87,7 @@ fn build_programs(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Looks a program up in `PATH`.
+/// Looks up a binary in `PATH`.
 pub fn program(name: &str) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|file| file.is_file())
 }
@@ -104,7 +106,7 @@ pub fn send_signal(process: u32, name: &str) -> Result<()> {
     };
     let pid = Pid::from_raw(process.try_into()?).context("invalid process id 0")?;
     kill_process(pid, signal).with_context(|| format!("cannot send SIG{name} to process {process}"))?;
-    // Threads run on for a moment after the signal was sent, and could still answer a request or change a file.
+    // Threads run on for a moment after the signal was sent, and could still serve a request or change a file.
     let deadline = Instant::now() + WAIT_MAX;
     while signal == Signal::STOP && has_running_thread(process) {
         ensure!(Instant::now() < deadline, "process {process} did not stop within {WAIT_MAX:?}");
@@ -143,7 +145,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program of this repository by its name, or any other by its absolute path. Its output is appended to `log`.
+    /// Starts a workspace binary by its name, or any other by its absolute path. Its output is appended to `log`.
     pub fn start<A: AsRef<OsStr>>(name: &str, arguments: impl IntoIterator<Item = A>, log: &Path) -> Result<Self> {
         Self::start_wrapped(&[], name, arguments, log)
     }

@@ -1,7 +1,7 @@
 //! Checks why a request or a command was refused.
 //!
-//! A test that accepts any error also passes when something else fails first. It may then never reach the situation
-//! that it is about. So each check names the kind of the error, and the part of the message that tells it from others.
+//! A test that accepts any error also passes when something else fails first. It may then never reach the scenario
+//! under test. So each check names the error kind and a distinctive part of the message.
 
 use anyhow::{Context, Result, ensure};
 use bazaar_protocol::ErrorKind;

@@ -31,7 +31,7 @@ pub enum Action {
     /// The catalog receives a leader's announcement. It can be late by any time, and name any stock. Its entry may
     /// never be committed. Without a stock, it is the one with which a leader begins.
     Announce { replica: usize, index: u64, stock: Option<usize> },
-    /// The catalog confirms announcements. Their leaders learn it at once; a delay could only hold answers back.
+    /// The catalog confirms announcements. Their leaders learn it at once; a delay could only hold responses back.
     Confirm,
     /// A leader's link to the catalog closes, and another one opens. The catalog keeps running.
     Relink(usize),
@@ -52,7 +52,7 @@ pub enum Action {
     Prefetch,
     /// The catalog grants a frontend a lease.
     Renew(usize),
-    /// The catalog answers a frontend's fetch.
+    /// The catalog serves a frontend's fetch.
     Fetch { frontend: usize, stock: usize },
     /// The next message reaches a frontend.
     Receive(usize),

@@ -1,4 +1,4 @@
-//! An exhaustive search for stale lookups: it tries every order of events within the bounds of a scenario.
+//! A model checker that searches for stale lookups: it tries every interleaving within the bounds of a scenario.
 //! `docs/internals/leases.md` describes the rules, `docs/internals/reliability.md` the results.
 //!
 //! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release),
@@ -10,7 +10,7 @@
 //! | service | model |
 //! |---|---|
 //! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/lease_times.rs` | `replica.rs` |
-//! | `Node::read`, answers of the proposer, `Publishing::follow_announcements` | `properties.rs` |
+//! | `Node::read`, the proposer's responses, `Publishing::follow_announcements` | `properties.rs` |
 //! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
 //!
 //! The publisher and the delay budgets only withhold leases (R10). The model leaves them out, because it tries

@@ -1,4 +1,4 @@
-//! The link between a frontend and the catalog. Each direction keeps its order, and a message can be late by any time.
+//! The link between a frontend and the catalog. Each direction is FIFO, with arbitrary delays.
 //!
 //! Requests for leases and stocks reach the catalog at once. That loses no case: a request that was sent earlier brings
 //! the same value, or a shorter lease.

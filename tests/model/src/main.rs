@@ -1,7 +1,7 @@
-//! The command line of the model, which searches the lease protocol for stale lookups.
+//! The model checker's CLI, which searches the lease protocol for stale lookups.
 //!
 //! It runs one named scenario, whose bounds the flags can override. For example, `--scenario one-leader --trades 2`
-//! tries every order of events with one leader and two trades. `--list` shows all scenarios. `lib.rs` introduces the
+//! tries every interleaving with one leader and two trades. `--list` shows all scenarios. `lib.rs` introduces the
 //! model, and explains how to read the trace of a violation.
 
 use std::process::ExitCode;

@@ -1,7 +1,7 @@
-//! Gives answers and checks them.
+//! Generates responses and checks them.
 //!
-//! The model gives every possible answer at once, and remembers it. This makes the requirements on all later answers as
-//! strict as any client could make them. It loses no case, because a response does not change a process.
+//! The model generates every possible response at once and remembers it. This makes the requirements on all later
+//! responses as strict as any client could make them. It loses no case, because a response does not change a process.
 
 use std::{any::Any, fmt};
 
@@ -116,7 +116,7 @@ pub fn observe(state: &mut State, before: &State, record: &mut Record) {
         for replica in 0..state.replicas.len() {
             answer_trades_and_reads(state, replica, record);
         }
-        // A process that did not change gives the same answers as before, unless time or the requirements changed.
+        // A process that did not change gives the same responses as before, unless time or the requirements changed.
         let is_new = shown != shown_before || state.shown != shown || state.spent.ticks != before.spent.ticks;
         if is_new || !state.catalog.is(&before.catalog) {
             answer_at_catalog(state, record);
@@ -144,7 +144,7 @@ fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
     }
 }
 
-/// Every leader learns at once what the catalog has exposed. Learning it later would only delay answers.
+/// Every leader learns at once what the catalog has exposed. Learning it later would only delay responses.
 fn learn_exposure(state: &mut State, record: &mut Record) {
     let exposed = state.catalog.mirror.reply(state.now(Owner::Catalog)).exposed;
     for replica in 0..state.replicas.len() {
@@ -184,7 +184,7 @@ fn check_waits(state: &State, record: &mut Record) {
     }
 }
 
-/// Answers the waiting lookup as soon as the catalog allows it. It need not show what clients have seen meanwhile.
+/// Serves the waiting lookup as soon as the catalog allows it. It need not show what clients have seen meanwhile.
 fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
     let Some(WaitingLookup { stock, entry, shown }) = state.catalog.lookup else { return };
     let mirror = &state.catalog.mirror;
@@ -254,7 +254,7 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
     }
 }
 
-/// Answers a lookup at a frontend that has no cache, or no lease.
+/// Serves a lookup at a frontend that has no cache, or no lease.
 fn answer_at_catalog(state: &mut State, record: &mut Record) {
     let now = state.now(Owner::Catalog);
     let catalog = state.catalog.clone();

@@ -73,7 +73,7 @@ pub struct Frontend {
     pub link: Link,
 }
 
-/// What clients have seen. No later answer may be older.
+/// What clients have seen. No later response may be older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Shown {
     /// The highest version of each stock, seen in a trade's response, an order or a lookup.

@@ -28,7 +28,7 @@ use crate::{
 };
 
 impl State {
-    /// Returns the state after an event, with all answers given, or `None` if the event changes nothing.
+    /// Returns the state after an event, with all responses given, or `None` if the event changes nothing.
     pub fn after(&self, action: Action, bounds: &Bounds, record: &mut Record) -> Option<Self> {
         let mut next = self.clone();
         // The services assert their invariants. A failed assertion needs a trace as much as a stale lookup does.
@@ -338,7 +338,7 @@ impl State {
         Some(())
     }
 
-    /// What the fetch returns to its client is checked anyway, like every answer of the catalog.
+    /// What the fetch returns to its client is checked anyway, like every catalog response.
     fn fetch(&mut self, frontend: usize, stock: usize, record: &mut Record) -> Option<()> {
         let cache = self.frontends[frontend].link.id?;
         let now = self.now(Owner::Catalog);

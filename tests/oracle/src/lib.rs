@@ -1,11 +1,11 @@
-//! Checks what clients saw. The simulation and the tests on real processes both use it.
+//! Checks that client histories are linearizable. The simulation and the tests on real processes both use it.
 //!
 //! A history is *linearizable* (Herlihy and Wing 1990) if its operations can be put into one order that explains every
-//! response, and in which none comes before another that was answered before it was sent. In general that takes a
+//! response, and in which none comes before another that completed before it was sent. In general that takes a
 //! search. Here the committed log is the order of all writes, so it takes one pass:
 //!
 //! 1. The log is replayed through the reference model, which gives the outcome of each key and the state at each index.
-//! 2. The responses are visited in the order of their arrival. Each gets the lowest log index that explains it, and
+//! 2. The responses are visited in arrival order. Each gets the lowest log index that explains it, and
 //!    that is not below any index that a client had seen when the request was sent. The lowest index is always the best
 //!    choice, because it restricts later responses least.
 //!

@@ -1,4 +1,4 @@
-//! Histories by hand. The log lists 10 of A and of B at index 1, and the key `k` buys 3 of A at index 2.
+//! Hand-written histories. The log lists 10 of A and of B at index 1, and the key `k` buys 3 of A at index 2.
 
 use bazaar_shop::{
     Listing, ListingChange, Quantity, Side, Trade,
@@ -172,7 +172,7 @@ fn a_confirmation_for_a_wrong_total_never_succeeds() {
         check(log, &history).map(drop).map_err(|error| format!("{error:#}"))
     };
     assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 3 gives"));
-    // While disks are full, a repeated confirmation is answered without an entry.
+    // While disks are full, a retried confirmation is served without an entry.
     verdict(&log[..2], 7.5).unwrap();
     assert!(verdict(&log[..2], 0.01).unwrap_err().contains("another total"));
 }

@@ -1,10 +1,11 @@
-//! Runs the four programs, as they are shipped, under faults, in virtual time, and repeatably from a seed (ADR 0024).
+//! Deterministic simulation testing: runs the four unmodified binaries under faults, in virtual time, reproducibly from
+//! a seed (ADR 0024).
 //!
 //! - The `kernel` owns the time and the network, and runs one thread of one process at a time. It does that through a
-//!   library that is preloaded into each process, in `preload/`. The programs contain nothing for the simulation.
-//! - The `driver` is the test. It is the first simulated process, and an ordinary program too: it starts a cluster,
+//!   library that is preloaded into each process, in `preload/`. The binaries contain no simulation code.
+//! - The `driver` is the test. It is the first simulated process, and an ordinary binary too: it starts a cluster,
 //!   runs clients, injects faults, and checks the rules.
-//! - The [`shim`] injects faults of disks and wall clocks. Chaos uses it too.
+//! - The [`shim`] injects disk and wall-clock faults. Chaos uses it too.
 
 mod driver;
 mod kernel;
@@ -47,7 +48,7 @@ pub struct Run {
     pub directory: TempDir,
 }
 
-/// Runs one seed. `simulator` is the program `bazaar-sim`.
+/// Runs one seed. `simulator` is the `bazaar-sim` binary.
 ///
 /// # Errors
 /// If the simulation itself fails. A broken rule is in [`Run::verdict`].
@@ -64,7 +65,7 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
     let binaries = BINARIES.map(|name| options.programs.join(name));
     let ended = Kernel::run(options.seed, directory.path(), &driver, &binaries);
     let story = fs::read_to_string(directory.path().join(STORY)).unwrap_or_default();
-    // Advice names the configuration, whose directory is the only thing that differs between two runs of a seed.
+    // Hints name the configuration, whose directory is the only thing that differs between two runs of a seed.
     let story = story.replace(&*directory.path().to_string_lossy(), ".");
     let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
     let ended = ended.with_context(failed)?;

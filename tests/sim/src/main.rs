@@ -1,7 +1,7 @@
-//! The command line of the simulation; see `scripts/check/simulate --help`.
+//! The simulation's CLI; see `scripts/check/simulate --help`.
 //!
 //! It runs many seeds in parallel. Each seed determines one run of a whole cluster, with its faults. To examine a
-//! failure, `--seed N` repeats that run, prints its faults, and keeps its logs and data. `lib.rs` explains how the
+//! failure, `--seed N` reproduces that run, prints its faults, and keeps its logs and data. `lib.rs` explains how the
 //! simulation works.
 
 use std::{
@@ -23,8 +23,8 @@ use bazaar_sim::{Fault, Options, Run, Summary};
 use clap::Parser;
 use parking_lot::Mutex;
 
-/// Runs the real programs under random faults, in virtual time. The same seed repeats a run exactly, as long as the
-/// programs and the other options are the same. After a change of the programs, it still draws the same faults.
+/// Runs the real binaries under random faults, in virtual time. The same seed reproduces a run exactly, as long as the
+/// binaries and the other options are the same. After a code change, it still draws the same faults.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/check/simulate")]
 struct Args {
@@ -49,10 +49,10 @@ struct Args {
     /// Go on after a seed has failed.
     #[arg(long)]
     keep_going: bool,
-    /// The directory with the four programs [default: that of this program].
+    /// The directory with the four binaries [default: that of this binary].
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// The bug to turn on, in programs that scripts/check/mutants has built.
+    /// The bug to turn on, in binaries that scripts/check/mutants has built.
     #[arg(long, value_name = "NAME", requires = "programs")]
     mutant: Option<String>,
     /// Run as the first simulated process, with these options in JSON.

@@ -1,4 +1,4 @@
-//! The README stays short, and the links of the documentation lead somewhere.
+//! The README stays short, and documentation links resolve.
 
 use std::{fs, path::PathBuf};
 

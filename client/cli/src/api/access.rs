@@ -1,4 +1,4 @@
-//! Finds the certificates and the token with which a command connects to the processes of a cluster.
+//! Finds the certificates and the token that a command uses to connect to a cluster.
 //!
 //! Flags take precedence over the configuration. Without flags, the certificates come from `[tls]` in `cluster.toml`,
 //! and the token comes from the operator's bundle, the directory that `bazaar setup` writes for the operator.

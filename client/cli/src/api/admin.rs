@@ -35,7 +35,7 @@ use crate::{
 pub(crate) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of larger reads, such as inventories, digests and the Raft state.
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a backup or an audit. A replica reads its whole state before it answers such a request.
+/// The timeout of a backup or an audit. A replica reads its whole state before it responds to such a request.
 const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout of a request that changes the leader or the members. It is longer than the server's own
 /// timeout, so that the user sees the server's error.
@@ -207,7 +207,7 @@ pub async fn stocks_at(
     Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
 }
 
-/// Sends a change of a stock to the catalog or the frontend at the URL `base`. If the change requires a certain version
+/// Sends a stock change to the catalog or the frontend at the URL `base`. If the change requires a certain version
 /// of the stock, `cluster` names the cluster from which that version was read.
 pub async fn change_stock(
     caller: &Caller,

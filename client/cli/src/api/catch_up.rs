@@ -1,4 +1,4 @@
-//! Waits for a returned replica to catch up, and collects the steps that it has recorded.
+//! Waits for a rejoining replica to catch up and collects the steps it recorded.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Finds out what the replicas did after one of them was taken away, and puts that into a few lines.
+//! Determines and summarises how the cluster reacted to the loss of a replica.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -55,10 +55,10 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
         }
         if let Some(leader) = leader_among(&healths) {
             let views = join_all(survivors.iter().map(Replica::raft)).await;
-            let has_answered = views.iter().flatten().any(|view| view.id == leader.id);
+            let has_responded = views.iter().flatten().any(|view| view.id == leader.id);
             // Event times are rounded down, so an election may seem to precede its cause.
             match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
-                None if has_answered => return Aftermath::SameLeader,
+                None if has_responded => return Aftermath::SameLeader,
                 Some(failover) if is_complete(&failover, leader) => return Aftermath::Failover(failover),
                 // Only the leader's own events show its election, and they get the last step a moment late.
                 _ => {}
@@ -82,7 +82,7 @@ pub(super) fn leader_among(healths: &[Result<Health, Failure>]) -> Option<&Healt
     healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term)
 }
 
-/// If the running replicas with these `healths` are no majority, returns how many can vote, and the number of all
+/// If the running replicas with these `healths` lack a majority, returns how many can vote, and the number of all
 /// voters. That is `configured` unless a replica reports it.
 pub(super) fn lacks_majority(healths: &[Result<Health, Failure>], configured: usize) -> Option<(usize, usize)> {
     // A removed replica may still count itself, so believe the one that has applied the most.
@@ -99,7 +99,7 @@ fn may_vote(health: &Result<Health, Failure>) -> bool {
     health.as_ref().map_or(true, |health| !health.isolated && !matches!(health.role, Role::Learner | Role::Joining))
 }
 
-/// The failover that began `term`, from the events of those `replicas` that answer.
+/// The failover that began `term`, from the events of those `replicas` that respond.
 pub async fn failover_to(term: u64, replicas: &[Replica]) -> Option<Failover> {
     find(term, &join_all(replicas.iter().map(Replica::raft)).await)
 }

@@ -8,7 +8,7 @@ use crate::output::{
     hint,
 };
 
-/// Says what failed and what to do next. `url` is the process that did not answer as expected.
+/// Says what failed and what to do next. `url` is the process that did not respond as expected.
 pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
     match failure {
         Failure::Refused(_) if !hint::is_local() => {
@@ -23,7 +23,7 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         }
         Failure::Untrusted(why) => untrusted(url, why),
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
-        // The server's message for this error gives advice to HTTP clients, which does not help on the command line.
+        // The server's message for this error has a hint for HTTP clients, which does not help on the command line.
         Failure::Api(error) if error.stale_available => {
             format!("the catalog has no current values; see {}", hint::quoted("status"))
         }

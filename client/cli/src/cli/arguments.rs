@@ -52,7 +52,7 @@ fn paths_to(name: &str, command: &Command) -> Vec<String> {
 /// Prints the help or the usage error that clap has produced, and exits. An error is printed as JSON if the user asked
 /// for JSON output.
 fn exit_with(error: &Error) -> ! {
-    // The standard library's message for text that is not a number is obscure, so replace it with advice.
+    // The standard library's message for text that is not a number is obscure, so replace it with a hint.
     let message = error.to_string().replace("invalid digit found in string", "give a whole number");
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     match message.strip_prefix("error: ") {
@@ -88,11 +88,11 @@ pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
 
 /// Gives one flag its environment variable, unless it has one. The help never shows the value, which may be a token.
 fn with_variable(arg: Arg, path: &[String]) -> Arg {
-    // clap needs names that live for ever. The tree is built once or twice per process, so this leaks little.
+    // clap needs names that live forever. The tree is built once or twice per process, so this leaks little.
     let name: &'static str = variable(path, &arg).leak();
     let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
     let arg = arg.hide_env_values(true);
-    // For a flag without a value, let the variable say "off" with 0, false, no, off or an empty text.
+    // For a flag without a value, let the variable say "off" with 0, false, no, off or an empty string.
     if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
 }
 

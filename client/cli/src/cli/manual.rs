@@ -17,19 +17,24 @@ use crate::{
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
-  bazaar completions bash        save as ~/.local/share/bash-completion/completions/bazaar
-  bazaar completions zsh         save as _bazaar in a directory of $fpath
-  bazaar completions fish        save as ~/.config/fish/completions/bazaar.fish";
+  bazaar completions bash
+  bazaar completions zsh
+  bazaar completions fish
+
+Save the script as:
+  bash  ~/.local/share/bash-completion/completions/bazaar
+  zsh   _bazaar in a directory on $fpath
+  fish  ~/.config/fish/completions/bazaar.fish";
 
 const MAN_EXAMPLES: &str = "\
 Examples:
-  bazaar man                     print the main page, to read with: bazaar man | man -l -
+  bazaar man    print the main page; read it with: bazaar man | man -l -
   bazaar man --dir ~/.local/share/man/man1";
 
 #[derive(Debug, Args)]
 #[command(after_help = COMPLETIONS_EXAMPLES)]
 pub struct CompletionsArgs {
-    /// Shell for which to print the script.
+    /// Shell to generate the script for.
     #[arg(value_enum)]
     shell: Shell,
 }

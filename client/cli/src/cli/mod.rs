@@ -1,6 +1,6 @@
-//! Defines the command line of `bazaar`, and calls the command that the user chose.
+//! Defines the `bazaar` command line and dispatches to the selected command.
 //!
-//! [`main`] is the place to begin reading. It parses the arguments, builds the [`Context`], calls `dispatch`, and turns
+//! Start reading at [`main`]. It parses the arguments, builds the [`Context`], calls `dispatch`, and turns
 //! an error into a message and an exit code.
 //!
 //! The help, the environment variables, the completion scripts and the manual pages all come from one [`tree`] of
@@ -32,8 +32,10 @@ use crate::{
     context::{Context, GlobalArgs, Purpose},
     local_cluster::local_credentials,
     output::{
+        COLUMNS,
         exit::{Exit, flags_to_check},
         terminal::{self, Format},
+        wrapped,
     },
 };
 
@@ -57,17 +59,17 @@ Examples:
   bazaar cluster start                  start a cluster on this machine
   bazaar tour                           take a guided tour of it
   bazaar stocks                         list all stocks
-  bazaar buy GameStart 3                buy three, and print the order
+  bazaar buy GameStart 3                buy three and print the order
   bazaar orders --follow                show new orders as they are made
   bazaar status                         show the state of the cluster
 
-Every flag can also be set with an environment variable: BAZAAR_<COMMAND>_<FLAG>, or BAZAAR_<FLAG> for global options.
-The command line takes precedence. Flags without a value are off if the variable is 0, false, no, off or empty.
+Every flag has an environment variable: BAZAAR_<COMMAND>_<FLAG>, or BAZAAR_<FLAG> for global options. \
+The command line takes precedence. Flags without a value are off if the variable is 0, false, no, off or empty. \
 NO_COLOR and CLICOLOR_FORCE are supported.";
 
-/// Client for the stock bazaar: trade, run a cluster, test it and measure it.
+/// The stock bazaar CLI: trade, and run, test or benchmark a cluster.
 #[derive(Debug, Parser)]
-#[command(name = "bazaar", version)]
+#[command(name = "bazaar", version, max_term_width = COLUMNS)]
 pub struct Cli {
     #[command(flatten)]
     pub global: GlobalArgs,
@@ -77,9 +79,9 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Take a guided tour of Raft: a crash of the leader, a network partition and a lost quorum.
+    /// Take a guided tour of Raft: leader crash, partition, quorum loss.
     Tour(tour::TourArgs),
-    /// Run clients that look up and trade random stocks, then verify every acknowledged order.
+    /// Run random lookups and trades; verify every acknowledged order.
     Workload(workload::WorkloadArgs),
     /// List, add, change, remove or import stocks.
     Stocks(stocks::StocksArgs),
@@ -100,45 +102,45 @@ pub enum Command {
         #[command(flatten)]
         args: trade::TradeArgs,
     },
-    /// Trade several stocks, all or none, or hold them until they are paid.
+    /// Trade several stocks atomically, or hold them until payment.
     Basket(basket::BasketArgs),
-    /// Return a buy, whole or in part, at its original price.
+    /// Return a buy, in full or in part, at its original price.
     Return(trade::ReturnArgs),
     /// Show what an account owns and holds.
     #[command(after_help = account::EXAMPLES)]
     Account {
-        /// Id of the account.
+        /// Account ID.
         id: AccountId,
     },
     /// Show an order.
     Order(orders::OrderArgs),
     /// List orders, or follow new ones.
     Orders(orders::OrdersArgs),
-    /// Verify that all copies of the data agree, and that no order is lost or duplicated.
+    /// Verify that all copies agree and no order is lost or duplicated.
     Check(check::CheckArgs),
-    /// Show the state of every process, and how many replicas the cluster can lose.
+    /// Show each process's state and how many replicas can still fail.
     Status(status::StatusArgs),
-    /// Start, stop, kill and replace the processes of a cluster on this machine.
+    /// Start, stop, kill and replace the processes of a local cluster.
     Cluster(cluster::ClusterArgs),
     /// Check the configuration.
     Config(config::ConfigArgs),
-    /// Write the configuration, certificates and tokens for a cluster on several machines.
+    /// Generate multi-host configuration, certificates and tokens.
     Setup(setup::SetupArgs),
     /// Create a cluster from replicas with empty data directories.
     Init(init::InitArgs),
     /// Check whether a process is ready, or wait until it is.
     Ready(ready::ReadyArgs),
-    /// List, add, remove or replace the members of the cluster.
+    /// List, add, remove or replace cluster members.
     Members(members::MembersArgs),
-    /// Stop replicas under load, measure how long trades are interrupted, and verify all data.
+    /// Measure failover time under load, then verify all data.
     Failover(failover::FailoverArgs),
-    /// Show the log entries of a replica.
+    /// Show a replica's Raft log.
     Log(log::LogArgs),
-    /// Back up all orders and stocks from a running replica, or verify a backup.
+    /// Back up a running replica, or verify a backup.
     Backup(backup::BackupArgs),
-    /// Create the data directories of a new cluster from a backup.
+    /// Create a new cluster's data directories from a backup.
     Restore(restore::RestoreArgs),
-    /// Create the data directories of a new cluster from those of stopped replicas.
+    /// Create a new cluster's data directories from stopped replicas.
     Recover(recover::RecoverArgs),
     /// Create, renew or list TLS certificates.
     Certs(certs::CertsArgs),
@@ -146,7 +148,7 @@ pub enum Command {
     Tokens(tokens::TokensArgs),
     /// Measure throughput and latency.
     Bench(bench::BenchArgs),
-    /// Measure latency at different shares of trades, with and without the cache, and draw charts.
+    /// Chart latency by trade probability, with and without the cache.
     Sweep(sweep::SweepArgs),
     /// Print a shell completion script.
     Completions(manual::CompletionsArgs),
@@ -207,7 +209,12 @@ impl Cli {
 
 /// The complete command tree: with an environment variable for every flag, and the exit codes in the help.
 pub fn tree() -> clap::Command {
-    let codes: Vec<String> = Exit::ALL.iter().map(|exit| format!("  {:>3}  {}", exit.code(), exit.meaning())).collect();
+    const INDENT: &str = "       ";
+    let describe = |exit: &Exit| {
+        let meaning = wrapped(exit.meaning(), COLUMNS - INDENT.len()).replace('\n', &format!("\n{INDENT}"));
+        format!("  {:>3}  {meaning}", exit.code())
+    };
+    let codes: Vec<String> = Exit::ALL.iter().map(describe).collect();
     let after = format!("{EXAMPLES}\n\nExit codes:\n{}", codes.join("\n"));
     // The empty path stands for the top-level command, which has no subcommand name.
     let tree = arguments::with_variables(Cli::command(), &[]).after_help(after);
@@ -216,7 +223,7 @@ pub fn tree() -> clap::Command {
 }
 
 /// Builds the layout of `bazaar --help`, with the subcommands under the headings in `GROUPS`. Without this layout, clap
-/// would list all subcommands under one heading.
+/// would list all subcommands under one heading. clap does not wrap a template, so each summary must fit on its line.
 fn help_template(tree: &clap::Command) -> String {
     let header = tree.get_styles().get_header();
     let literal = tree.get_styles().get_literal();
@@ -225,7 +232,7 @@ fn help_template(tree: &clap::Command) -> String {
         text += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.split(' ').filter_map(|name| tree.find_subcommand(name)) {
             let name = command.get_name();
-            text += &format!("  {literal}{name:<15}{literal:#}{}\n", command.get_about().unwrap_or_default());
+            text += &format!("  {literal}{name:<13}{literal:#}{}\n", command.get_about().unwrap_or_default());
         }
     }
     text + &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
@@ -313,7 +320,7 @@ mod tests {
     use clap::{Arg, ArgMatches, Command, ValueEnum};
     use clap_complete::Shell;
 
-    use super::{manual, tree};
+    use super::{COLUMNS, manual, tree};
 
     /// Every command with its path, such as `bazaar members add`.
     fn all() -> Vec<(String, Command)> {
@@ -373,6 +380,21 @@ mod tests {
             );
             assert_eq!(command.get_visible_aliases().count(), 0, "{command}");
         }
+    }
+
+    #[test]
+    fn all_help_fits_80_columns() {
+        let mut too_wide = Vec::new();
+        let mut pending = vec![manual::built(tree())];
+        while let Some(mut command) = pending.pop() {
+            pending.extend(command.get_subcommands().cloned());
+            for help in [command.render_help().to_string(), command.render_long_help().to_string()] {
+                for line in help.lines().filter(|line| line.chars().count() > COLUMNS) {
+                    too_wide.push(format!("{}: {line}", command.get_bin_name().unwrap_or("bazaar")));
+                }
+            }
+        }
+        assert!(too_wide.is_empty(), "help lines over {COLUMNS} columns:\n{}", too_wide.join("\n"));
     }
 
     #[test]

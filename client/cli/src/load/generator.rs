@@ -4,7 +4,7 @@
 //! therefore keeps one connection, formats JSON as plain text, does not parse successful responses, and never retries.
 //! To check that the responses are correct, use `bazaar workload`.
 //!
-//! A client sends its next request when it has the response to the last one (a closed loop). That measures the highest
+//! A client sends its next request when it has the response to the last one (a closed loop). That measures peak
 //! throughput. If the server stalls, each client records only one slow request.
 
 use std::{

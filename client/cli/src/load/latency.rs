@@ -1,6 +1,6 @@
-//! Histograms of latencies, and their summaries.
+//! Latency histograms and their summaries.
 //!
-//! Besides the loads, the commands `query`, `buy` and `sell` use them when `-n` repeats a request.
+//! Besides the load generators, `query`, `buy` and `sell` use them when `-n` repeats a request.
 
 use std::time::{Duration, Instant};
 

@@ -1,21 +1,21 @@
-//! Makes load on a cluster, measures it, and verifies the responses.
+//! Generates load on a cluster, measures it, and verifies the responses.
 //!
 //! There are two kinds of client:
 //!
 //! - A `Trader` (`trader.rs`) behaves like a customer. In each *turn* it looks up a random stock and perhaps trades it.
 //!   It retries failed requests, parses every response, and checks what it reads. The commands `workload`, `sweep`,
 //!   `failover` and `tour` describe their traders in a [`Plan`], start them as a `Load`, and get a [`LoadReport`].
-//! - The client of [`generator`] verifies nothing, so that it leaves the processors to the servers. `bazaar bench` uses
+//! - The client of [`generator`] verifies nothing, so that it leaves the CPUs to the servers. `bazaar bench` uses
 //!   it.
 //!
 //! Both kinds keep histograms from [`latency`], and [`table`] prints the results. [`record`] saves acknowledged orders in
 //! a file, so that `bazaar check` can look for them later.
 //!
-//! # Invariants of the traders
+//! # Trader invariants
 //!
 //! - A client has at most one request in flight. A correct cluster therefore never shows a trader an older version of a
 //!   stock than that trader has already seen. An older version counts as a *stale read*.
-//! - A trader reads all its acknowledged orders again before it ends. A missing or changed order counts as a
+//! - A trader reads back all its acknowledged orders before it ends. A missing or changed order counts as a
 //!   *mismatch*.
 //! - The key of a trade is listed as *undecided* from before the trade is sent until its outcome is known. So the user
 //!   can look up every trade that may have happened, even after interrupting the command.

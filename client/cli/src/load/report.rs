@@ -1,4 +1,4 @@
-//! The results of the trading clients of a load: counts, latencies, and the problems that the clients found.
+//! The results of a load run: counts, latencies, and the problems that the clients found.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,7 +76,7 @@ pub struct LoadReport {
     /// The number of trades that were rejected because the stock had too few units, or would have had too many. These
     /// are correct results, and do not count as failures.
     pub rejected: u64,
-    /// The number of accepted trades that were answered on a retry, after an earlier attempt had already made the
+    /// The number of accepted trades that were acknowledged on a retry, after an earlier attempt had already made the
     /// order.
     pub replayed: u64,
     /// The number of responses that showed a stock as older than the same client had already seen it.

@@ -1,4 +1,4 @@
-//! The counts and latencies of requests.
+//! Request counts and latencies.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,7 +16,7 @@ pub struct RequestStats {
     pub count: u64,
     /// The number of failures. A request that succeeds when it is retried is not a failure.
     pub failed: u64,
-    /// The number of attempts that repeated a request.
+    /// The number of retries.
     pub retries: u64,
     /// How long each request took, including its retries.
     #[serde(flatten)]

@@ -1,4 +1,4 @@
-//! The client that looks up and trades random stocks, and verifies what the cluster answers.
+//! The client that looks up and trades random stocks, and verifies the responses.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -158,7 +158,7 @@ impl Trader {
                     && let Err(error) = file.append(&record, cluster_id)
                 {
                     // The order exists, but a run with incomplete records must not succeed.
-                    report.fail(Request::Trade, format!("cannot write to the file of --records: {error}"));
+                    report.fail(Request::Trade, format!("cannot write to the --records file: {error}"));
                 }
                 self.acknowledged.push(record);
             }

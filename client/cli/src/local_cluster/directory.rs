@@ -30,7 +30,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const TOKEN_FILE: &str = "playground-token";
 /// The file that records the number of frontends at the last start.
 const FRONTENDS_FILE: &str = "frontends";
-/// The file in which a replica says that its data is corrupt.
+/// The file with which a replica marks its data as corrupt.
 const CORRUPTION_NOTE: &str = "CORRUPT";
 /// The directory with the certificates and the token that `--secure` creates.
 const CREDENTIALS_DIRECTORY: &str = "cluster-credentials";
@@ -103,11 +103,7 @@ impl ClusterDirectory {
         let mut directories = self.data_directories()?;
         for path in &directories {
             let is_used = File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err());
-            ensure!(
-                !is_used,
-                "cannot delete {}: a program that was started by hand uses it; stop that first",
-                path.display()
-            );
+            ensure!(!is_used, "cannot delete {}: a manually started process uses it; stop that first", path.display());
         }
         directories.extend(Some(self.credentials()).filter(|directory| directory.is_dir()));
         let mut files = Vec::from(
@@ -177,7 +173,7 @@ impl ClusterDirectory {
         self.path.join(format!("run/{name}.pid"))
     }
 
-    /// The file that receives the standard output and standard error of a process.
+    /// The file that receives a process's stdout and stderr.
     pub(crate) fn log_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("log/{name}.log"))
     }
@@ -187,7 +183,7 @@ impl ClusterDirectory {
         self.path.join(name.to_string())
     }
 
-    /// The pid with which a process was last started. Another program may have it by now.
+    /// The pid with which a process was last started. It may have been reused since.
     pub(crate) fn last_pid(&self, name: Name) -> Option<u32> {
         fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
     }
@@ -312,12 +308,12 @@ impl ClusterDirectory {
         self.write(&file, &format!("bazaar-{:016x}\n", rand::random::<u64>()))
     }
 
-    /// The secret that unlocks the buttons of the dashboard.
+    /// The secret that unlocks the dashboard controls.
     pub(crate) fn token(&self) -> Option<String> {
         fs::read_to_string(self.path.join(TOKEN_FILE)).ok()
     }
 
-    /// Creates the secret that unlocks the buttons of the dashboard, unless it exists. The secret is part of the
+    /// Creates the secret that unlocks the dashboard controls, unless it exists. The secret is part of the
     /// dashboard's URL, which should stay the same across restarts.
     pub(crate) fn choose_token(&self) -> Result<()> {
         if self.token().is_some() {
@@ -334,7 +330,7 @@ impl ClusterDirectory {
             if self.token().is_none() {
                 return Ok(Vec::new());
             }
-            let program = std::env::current_exe().context("cannot find the path of this program")?;
+            let program = std::env::current_exe().context("cannot find the path of this binary")?;
             return Ok(vec![
                 "--playground".into(),
                 self.path.clone().into(),
@@ -388,7 +384,7 @@ fn named_after_processes(directory: &Path) -> Result<Vec<(PathBuf, Name, String)
 fn delete_directory(directory: &Path) -> io::Result<()> {
     let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| entry.file_name() != "lost+found");
-    // Delete the marker file last. It identifies the directory as ours, so an interrupted reset can be repeated.
+    // Delete the marker file last. It identifies the directory as ours, so an interrupted reset can be rerun.
     entries.sort_by_key(|entry| entry.file_name() == MARKER);
     for entry in entries {
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }

@@ -1,4 +1,4 @@
-//! `bazaar cluster isolate` and `bazaar cluster heal`: they simulate a network partition.
+//! `bazaar cluster isolate` and `bazaar cluster heal`: simulate a network partition.
 //!
 //! The command sends the replica a signal. The replica then cuts its own links (`bazaar_runtime::link::isolation`), and
 //! reports that in its health. The command stores nothing, so it can never believe that a restarted replica is still
@@ -28,7 +28,7 @@ impl LocalCluster {
     pub(super) async fn isolate(&self, process: &Running) -> Result<Outcome> {
         let name = process.label.name;
         ensure!(!process.is_paused()?, self.paused(name));
-        // Signal the replica only after it has answered, which shows that it has installed its signal handler. Before
+        // Signal the replica only after it has responded, which shows that it has installed its signal handler. Before
         // that, the signal would kill the process.
         let was_isolated = self.health_of(process).await.map(|health| health.isolated);
         let at = election::now();
@@ -44,7 +44,7 @@ impl LocalCluster {
             None => {
                 bail!(CliError::new(
                     Exit::Unavailable,
-                    format!("{name} does not answer; see: {}", hint::command("cluster status"))
+                    format!("{name} does not respond; see: {}", hint::command("cluster status"))
                 ))
             }
         }
@@ -89,19 +89,19 @@ impl LocalCluster {
         Ok(Some(format!("reconnected {name}")))
     }
 
-    /// The replicas that say that they are isolated.
+    /// The replicas that report being isolated.
     pub(crate) async fn isolated(&self) -> Result<Vec<ReplicaId>> {
         let replicas = self.responsive_replicas()?;
         let healths = join_all(replicas.iter().map(|replica| replica.health())).await;
         Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
     }
 
-    /// The health of a replica; `None` if it does not answer.
+    /// The health of a replica; `None` if it does not respond.
     async fn health_of(&self, process: &Running) -> Option<Health> {
         self.client_of(process)?.health().await.ok()
     }
 
-    /// Waits until a replica that has got a signal reports a health that `is_reached`.
+    /// Waits until a signalled replica reports a health that `is_reached`.
     async fn wait_for(&self, process: &Running, is_reached: fn(&Health) -> bool) -> Result<()> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while !self.health_of(process).await.as_ref().is_some_and(is_reached) {

@@ -7,11 +7,11 @@
 //! # The parts
 //!
 //! - [`LocalCluster`] has the operations, such as killing a process or waiting until it is ready.
-//! - `servers` checks that a program can start, and launches it with a *label* in its environment. The label has the
+//! - `servers` checks that a server can start and launches it with a *label* in its environment. The label has the
 //!   process's name, its data directory and its configuration.
 //! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
 //! - `directory` manages the data directory, with its logs, pid files and lock.
-//! - `names` names the processes, their listeners and the actions, and `programs` runs the server programs.
+//! - `names` names the processes, their listeners and the actions, and `programs` runs the server binaries.
 //! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
 //! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
 //!
@@ -30,7 +30,7 @@
 //! exited. The other replicas elect a new leader. `bazaar cluster restart leader` then finds the record, and so starts
 //! replica 3 again and leaves the new leader alone.
 //!
-//! Begin reading at [`LocalCluster::act`].
+//! Start at [`LocalCluster::act`].
 
 pub(crate) mod credentials;
 mod directory;
@@ -87,7 +87,7 @@ use crate::{
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to look for a leader. After a failure there is none for a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a corrupt replica gets to begin repairing itself. After that, a command stops waiting for it and tells the
+/// How long a corrupt replica gets to start repairing itself. After that, a command stops waiting for it and tells the
 /// user.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two polls of a process.
@@ -96,8 +96,8 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 /// Selects a cluster on this machine.
 #[derive(Debug, Clone, Args)]
 pub struct LocalArgs {
-    /// Directory for the data and logs of all processes [default: 'data' beside the configuration file, or beside its directory
-    /// 'config'].
+    /// Directory for the data and logs of all processes [default: 'data' beside the configuration file, or beside its
+    /// 'config' directory].
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
 }
@@ -285,10 +285,10 @@ impl LocalCluster {
             return Ok(name);
         }
         // A replica is down for another reason, and may have crashed as the leader. Do not guess: restarting the
-        // present leader instead could cost the cluster its majority.
+        // current leader instead could cost the cluster its majority.
         if let Some(&(name, undo)) = away.first() {
             let why = format!(
-                "{name} is stopped or paused, so 'leader' could mean it or the present leader; name a replica, for example: {}",
+                "{name} is stopped or paused, so 'leader' could mean it or the current leader; name a replica, for example: {}",
                 command_line(undo, name)
             );
             bail!(CliError::new(Exit::Usage, why));
@@ -502,7 +502,7 @@ impl LocalCluster {
             }
             bail!(did_not_start(name, &self.directory));
         };
-        // Ask a frontend on its admin listener, because the public one may have a certificate of another CA.
+        // Ask a frontend on its admin listener, because the public one may have a certificate from another CA.
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
         let url = self.url_of(name, listener, config).await?;
         let Err(failure) = ready(self.context.frontend.caller(), &url).await else { return Ok(None) };
@@ -555,7 +555,7 @@ impl LocalCluster {
             print_note(&format!("if it must be replaced, run: {}", hint::command(format!("cluster replace {id}"))));
             return Ok(None);
         }
-        // The process answers, so it has started. Stop waiting if it is removed or isolated, or if most replicas are
+        // The process responds, so it has started. Stop waiting if it is removed or isolated, or if most replicas are
         // missing, because it cannot become ready then.
         if matches!(failure, Failure::Api(_)) {
             if let Name::Replica(id) = name
@@ -627,7 +627,7 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
     Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }
 
-/// The command that applies `verb` to a process, such as `bazaar cluster restart 3`, for use in advice.
+/// The command that applies `verb` to a process, such as `bazaar cluster restart 3`, for use in hints.
 pub fn command_line(verb: Verb, name: Name) -> String {
     match name {
         _ if verb == Verb::Heal => hint::command("cluster heal").to_string(),
@@ -643,7 +643,7 @@ pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
     Some(labels.find(|label| resolved(&label.config) == config)?.data)
 }
 
-/// Makes advice such as `bazaar cluster stop` name the running cluster's data directory, if that is not the default
+/// Makes hints such as `bazaar cluster stop` name the running cluster's data directory, if that is not the default
 /// one. This is for commands that have no `--data` of their own to select a cluster.
 pub(crate) fn hint_at_running_cluster(context: &Context) {
     if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {

@@ -6,7 +6,7 @@ use bazaar_protocol::{Address, ReplicaId, config::ClusterConfig};
 use bazaar_runtime::parse_listener;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The most frontends that a local cluster can have. The ports of further frontends would collide with those of the
+/// The maximum number of frontends in a local cluster. The ports of further frontends would collide with those of the
 /// other processes.
 pub(crate) const FRONTENDS_MAX: u16 = 50;
 
@@ -114,7 +114,7 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// Parses the listeners that a program prints when it is run with `--check`. Returns `None` if a line has another
+    /// Parses the listeners that a server prints when it is run with `--check`. Returns `None` if a line has another
     /// form.
     pub(crate) fn parse_all<'a>(process: Name, lines: impl Iterator<Item = &'a str>) -> Option<Vec<Self>> {
         let listener = |line: &str| {

@@ -1,7 +1,7 @@
-//! Finds and signals the processes that `bazaar cluster` has started.
+//! Finds and signals the processes that `bazaar cluster` started.
 //!
-//! Each of them has a [`Label`] in its environment. So the operating system keeps our list of processes: it is never out
-//! of date, it survives the deletion of the data directory, and another program with a reused pid is not on it.
+//! Each has a [`Label`] in its environment, so the operating system keeps our list of processes: it is never out
+//! of date, it survives the deletion of the data directory, and an unrelated process with a reused pid is not on it.
 
 use std::{
     path::PathBuf,
@@ -28,7 +28,7 @@ pub(super) const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Identifies a process as ours, and records the configuration and the program with which it was started. The files
+/// Identifies a process as ours, and records the configuration and binary with which it was started. The files
 /// themselves may have changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Label {

@@ -1,4 +1,4 @@
-//! Runs the server programs, which are installed beside this one.
+//! Runs the server binaries, which are installed beside this one.
 
 use std::{
     ffi::OsString,
@@ -15,32 +15,33 @@ use tokio::process::Command;
 /// processes, because replicas would otherwise try that at every start.
 pub(crate) const BOOTSTRAP_VARIABLE: &str = "BAZAAR_ORDER_BOOTSTRAP";
 
-/// The path of another of our programs. All of them are installed in one directory.
+/// The path of another of our binaries. All of them are installed in one directory.
 pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
-    Ok(std::env::current_exe().context("cannot find the path of this program")?.with_file_name(program))
+    Ok(std::env::current_exe().context("cannot find the path of this binary")?.with_file_name(program))
 }
 
-/// Runs a program to its end, and collects its output. The program inherits standard input, so that it can read a
+/// Runs a binary to completion and collects its output. It inherits stdin, so that it can read a
 /// backup from a pipe.
 pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output> {
     let mut command = Command::new(program);
     command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::inherit()).kill_on_drop(true);
     match command.output().await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            bail!("{} not found; install all bazaar programs in the same directory", program.display())
+            bail!("{} not found; install all bazaar binaries in the same directory", program.display())
         }
         output => output.with_context(|| format!("cannot run {}", program.display())),
     }
 }
 
-/// Says why a program has failed: its first `error:` line, or else all of its standard error, or else its exit status.
+/// Says why a child process failed: its first `error:` line, or else all of its stderr, or else its exit
+/// status.
 pub(crate) fn first_error(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     let error = stderr.lines().find_map(|line| line.strip_prefix("error: ")).unwrap_or(stderr.trim());
     if error.is_empty() { output.status.to_string() } else { error.to_owned() }
 }
 
-/// Runs `bazaar-order-raft` for an offline job such as `restore`, and parses the JSON that it prints. Only that program
+/// Runs `bazaar-order-raft` for an offline job such as `restore`, and parses the JSON that it prints. Only that binary
 /// can read and write the databases of stopped replicas.
 pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Result<T> {
     let program = path_of("bazaar-order-raft")?;
@@ -49,7 +50,7 @@ pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Resu
     serde_json::from_slice(&output.stdout).with_context(|| other_version(&program))
 }
 
-/// The error message for a program whose output cannot be parsed, which suggests that it is from another release.
+/// The error message for a binary whose output cannot be parsed, which suggests that it is from another release.
 pub(crate) fn other_version(program: &Path) -> String {
-    format!("{} has another version than this program", program.display())
+    format!("{} is from a different release than this CLI", program.display())
 }

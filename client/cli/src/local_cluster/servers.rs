@@ -41,17 +41,17 @@ const LOG_END_BYTES: u64 = 8_192;
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) name: Name,
-    /// The program and its arguments.
+    /// The binary and its arguments.
     command: Vec<OsString>,
     config: PathBuf,
     pub(crate) listeners: Vec<Listener>,
 }
 
 impl Server {
-    /// Runs the program of each process with `--check`, so that it validates the configuration and its environment as
+    /// Runs each server with `--check`, so that it validates the configuration and its environment as
     /// it would at a real start. Also fails if the listeners of the processes conflict.
     ///
-    /// `directory` is the data directory of the local cluster. Without it, each program finds its data directory by
+    /// `directory` is the data directory of the local cluster. Without it, each server finds its data directory by
     /// itself.
     pub(crate) async fn check_all(
         names: &[Name],
@@ -89,7 +89,7 @@ impl Server {
         Ok(Self { name, command, config, listeners: listeners.with_context(|| other_version(&program))? })
     }
 
-    /// Fails if a port that this server needs is in use, unless the user of the port is the process that it will
+    /// Fails if a port that this server needs is in use, unless it is held by the process that this server will
     /// replace.
     pub(crate) fn must_have_ports(&self, directory: &ClusterDirectory) -> Result<()> {
         let file = self.config.display();
@@ -109,7 +109,7 @@ impl Server {
                 continue;
             }
             let stop = match users.first() {
-                None => "stop the other program".to_owned(),
+                None => "stop the other process".to_owned(),
                 Some(Running { pid, label }) => format!(
                     "stop the cluster whose {} has it (pid {pid}) with: {}",
                     label.name,
@@ -154,7 +154,7 @@ impl Server {
         })
     }
 
-    /// Starts the process in its own process group, so that Ctrl-C and the end of the terminal do not reach it.
+    /// Starts the process in its own process group, so that Ctrl-C and a terminal hangup do not reach it.
     pub(crate) async fn launch(&self, directory: &ClusterDirectory) -> Result<Running> {
         let name = self.name;
         let log = directory.log_file(name);
@@ -170,7 +170,7 @@ impl Server {
         let pid = child.id().context("a running child has a pid")?;
         let found = async {
             directory.note_started(name, pid, &self.config)?;
-            // The system shows the label only after it has loaded the program, so poll until the process can be found.
+            // The system shows the label only after it has loaded the binary, so poll until the process can be found.
             let deadline = Instant::now() + READY_TIMEOUT;
             loop {
                 if let Some(process) = Running::find(pid)? {

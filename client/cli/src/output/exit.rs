@@ -1,4 +1,4 @@
-//! Errors of commands, and their exit codes.
+//! Command errors and their exit codes.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use bazaar_shop::IdempotencyKey;
 use serde_json::{Map, Value, json};
 pub use stock_bazaar::Failure;
 
-/// Names the flags to check if access was denied. The library's messages cannot, because they serve all programs.
+/// Names the flags to check if access was denied. The library's messages cannot, because they serve all applications.
 pub fn flags_to_check(failure: &Failure) -> Option<&'static str> {
     match (failure, failure.kind()) {
         (Failure::Untrusted(rustls::Error::AlertReceived(_)), _) => {
@@ -91,7 +91,7 @@ impl From<&Failure> for Exit {
         match failure {
             Failure::Refused(_) | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
             Failure::Api(error) => Self::from(error),
-            // A proxy answers with these statuses when it cannot reach the frontend, so a later attempt may succeed.
+            // A proxy responds with these statuses when it cannot reach the frontend, so a later attempt may succeed.
             Failure::Foreign { status: 502..=504, .. } => Self::Unavailable,
             Failure::Untrusted(rustls::Error::AlertReceived(_)) => Self::Refused,
             Failure::Foreign { .. } | Failure::Untrusted(_) => Self::Failed,
@@ -118,9 +118,9 @@ impl From<&ApiError> for Exit {
 #[error("{message}")]
 pub struct CliError {
     exit: Exit,
-    /// What the cluster answered, if a request caused the error.
+    /// The cluster's response, if a request caused the error.
     pub kind: Option<ErrorKind>,
-    /// The idempotency key with which the command can be repeated safely.
+    /// The idempotency key with which the command can be retried safely.
     pub key: Option<IdempotencyKey>,
     /// The details of a rejection, for JSON output: `available`, `price` and `lines`.
     pub fields: Box<Map<String, Value>>,

@@ -1,17 +1,17 @@
-//! Builds the commands that messages advise, so that they act on the same cluster when the user pastes them.
+//! Builds the commands that hints suggest, so that they act on the same cluster when the user pastes them.
 //!
-//! The user may have selected a cluster with `--config`, `--data` or `--url`, and the program may not be in the `PATH`.
+//! The user may have selected a cluster with `--config`, `--data` or `--url`, and the binary may not be in the `PATH`.
 //! A plain `bazaar cluster stop` would then fail, or stop another cluster. So the code that writes a message builds the
-//! advised command with `command`, and formats it into the message:
+//! suggested command with `command`, and formats it into the message:
 //!
 //! ```text
 //! the user runs   /opt/bazaar cluster start --data /srv/a
-//! the code has    format!("stop it with: {}", advice::command("cluster stop"))
+//! the code has    format!("stop it with: {}", hint::command("cluster stop"))
 //! the user sees   stop it with: /opt/bazaar cluster stop --data /srv/a
 //! ```
 //!
 //! `bazaar cluster` controls only a local cluster. If systemd, Compose or Kubernetes runs the processes, it would start a
-//! second cluster beside them. So advice on starting and stopping uses `control`, which then names the guide.
+//! second cluster beside them. So hints on starting and stopping use `control`, which then names the guide.
 //!
 //! Nothing changes a finished message. Text from a server or from the user is therefore printed as it is.
 
@@ -30,7 +30,7 @@ const NAME: &str = "bazaar";
 /// How to start and stop processes that `bazaar cluster` does not control.
 pub(crate) const BY_THE_GUIDE: &str = "as \"Start and stop\" in docs/guides/operations.md shows";
 
-/// The word that starts this program in a shell: its name if the `PATH` leads to it, and its path otherwise.
+/// The word that starts the CLI in a shell: its name if the `PATH` leads to it, and its path otherwise.
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let search_path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&search_path).map(|directory| directory.join(NAME)).find(|file| file.is_file());
@@ -149,7 +149,7 @@ impl Command {
 }
 
 impl fmt::Display for Command {
-    /// Writes the whole line: the program, the subcommand, the flags that select the cluster, and then the arguments.
+    /// Writes the whole line: the binary, the subcommand, the flags that select the cluster, and then the arguments.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", *PROGRAM, self.words)?;
         // `bazaar cluster` finds its processes through the data directory. The other commands connect to a URL.

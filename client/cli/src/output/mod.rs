@@ -1,4 +1,4 @@
-//! Everything that the command `bazaar` prints: results, notes, errors and advice.
+//! Everything that the command `bazaar` prints: results, notes, errors and hints.
 //!
 //! People and scripts use the same commands. A person wants tables, colours and a hint about what to do next. A script
 //! wants JSON and an exit code. So a command does not print text itself. It builds a value that implements [`Report`],
@@ -7,14 +7,14 @@
 //! # How the parts work together
 //!
 //! - This file has the printer, and helpers for tables and for the files that commands write.
-//! - [`terminal`] writes notes, errors and progress to standard error. It also asks questions and handles Ctrl-C.
+//! - [`terminal`] writes notes, errors and progress to stderr. It also asks questions and handles Ctrl-C.
 //! - [`exit`] says why a request failed, and which exit code an error gets.
 //! - [`hint`] builds the commands that messages recommend, with the flags that select the user's cluster.
 //! - [`verdicts`] is a report of checks that pass or fail, and [`chart`] draws measurements as SVG.
 //!
 //! # Invariants
 //!
-//! - Results go to standard output. Notes and errors go to standard error, so they never mix with JSON results.
+//! - Results go to stdout. Notes and errors go to stderr, so they never mix with JSON results.
 //! - The exit code follows from the type of an error, never from its wording.
 //! - A message is complete when it is built. Printing does not rewrite the values or commands in it.
 //!
@@ -22,11 +22,11 @@
 //!
 //! ```text
 //! the frontend responds   an error of the kind StockNotFound, which becomes Failure::Api
-//! the command returns     a CliError with Exit::Refused, and the advice to list all stocks
-//! main prints             one line on standard error, as text or as a JSON object, and exits with code 5
+//! the command returns     a CliError with Exit::Refused, and a hint to list all stocks
+//! main prints             one line on stderr, as text or as a JSON object, and exits with code 5
 //! ```
 //!
-//! Begin reading at [`Printer::print`], and continue with [`exit::Exit::of`].
+//! Start reading at [`Printer::print`], and continue with [`exit::Exit::of`].
 
 pub mod chart;
 pub mod exit;
@@ -44,6 +44,8 @@ use tokio::time::timeout;
 
 use crate::output::terminal::Format;
 
+/// The terminal width that the help, the tour and the reports of `check` and `failover` must fit.
+pub const COLUMNS: usize = 80;
 /// A command that has waited this long prints a note about what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
@@ -65,13 +67,13 @@ impl Printer {
         Self { format, colour }
     }
 
-    /// Waits for the end of `work`. If that takes long, prints a note that names what the command waits for.
+    /// Awaits `work`. If that takes long, prints a note that names what the command waits for.
     pub async fn wait_for<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Ok(done) = timeout(SILENCE_MAX, &mut work).await {
             return done;
         }
-        // Print no note with JSON output, because a program may then parse standard error as JSON.
+        // Print no note with JSON output, because a script may then parse stderr as JSON.
         if self.format == Format::Table {
             terminal::print_note(&format!("waiting for {what}"));
         }
@@ -86,7 +88,7 @@ impl Printer {
         }
     }
 
-    /// Prints text that leads up to a report. With JSON output, the text goes to standard error, so that standard
+    /// Prints text that leads up to a report. With JSON output, the text goes to stderr, so that standard
     /// output has only the report.
     pub fn narrate(&self, text: &str) {
         match self.format {
@@ -97,7 +99,7 @@ impl Printer {
         }
     }
 
-    /// Prints a report on standard output. If that fails, the error is reported when the program ends.
+    /// Prints a report on stdout. If that fails, the error is reported when the process exits.
     pub fn print(&self, report: &impl Report) {
         match self.format {
             Format::Table => terminal::print_line(report.to_text(self.colour)),

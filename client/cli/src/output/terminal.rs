@@ -45,7 +45,7 @@ pub enum Colour {
 }
 
 impl Colour {
-    /// Whether standard output is coloured.
+    /// Whether stdout is coloured.
     pub fn wanted(self) -> bool {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
@@ -66,7 +66,7 @@ impl Colour {
     }
 }
 
-/// Writes an error to standard error, in one line.
+/// Writes an error to stderr, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
     match format {
         Format::Table => bazaar_runtime::process::output::print_error(error),
@@ -74,7 +74,7 @@ pub fn print_error(format: Format, error: &anyhow::Error) {
     }
 }
 
-/// Writes an error to standard error as one line of JSON. `cause` adds the kind of the error, the idempotency key and
+/// Writes an error to stderr as one line of JSON. `cause` adds the kind of the error, the idempotency key and
 /// the details of a rejection.
 pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     let mut error = json!({"exit_code": exit.code(), "kind": cause.and_then(|cause| cause.kind), "message": message});
@@ -87,12 +87,12 @@ pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     let _ = writeln!(io::stderr(), "{}", json!({ "error": error }));
 }
 
-/// Writes a note to standard error. Ignores write errors: the work that the note is about must go on.
+/// Writes a note to stderr. Ignores write errors: the work that the note is about must go on.
 pub fn print_note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// Writes a note only if standard error is a terminal.
+/// Writes a note only if stderr is a terminal.
 pub fn print_hint(text: &str) {
     if io::stderr().is_terminal() {
         print_note(text);
@@ -111,7 +111,7 @@ pub async fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(reply.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// The next line of standard input, or `None` at its end.
+/// The next line of stdin, or `None` at its end.
 pub async fn read_line() -> Option<String> {
     // Read on a detached thread. A blocking read cannot be cancelled, so on a thread of the runtime it would keep the
     // process alive after Ctrl-C.
@@ -121,7 +121,7 @@ pub async fn read_line() -> Option<String> {
     receiver.await.ok()??.ok()
 }
 
-/// A progress bar on standard error. Hidden if that is not a terminal, or if the output is JSON.
+/// A progress bar on stderr. Hidden if that is not a terminal, or if the output is JSON.
 pub fn progress_bar(format: Format, steps: u64) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(steps), draw_target(format));
     bar.set_style(
@@ -130,7 +130,7 @@ pub fn progress_bar(format: Format, steps: u64) -> ProgressBar {
     bar
 }
 
-/// Creates a status line on standard error. The line is hidden if that is not a terminal, or if the output is JSON.
+/// Creates a status line on stderr. The line is hidden if that is not a terminal, or if the output is JSON.
 pub fn live_line(format: Format) -> ProgressBar {
     let line = ProgressBar::with_draw_target(None, draw_target(format));
     line.set_style(ProgressStyle::with_template("{spinner} {msg}").expect("the template is a constant"));
@@ -138,7 +138,7 @@ pub fn live_line(format: Format) -> ProgressBar {
     line
 }
 
-/// Chooses where progress is drawn: on standard error if the output is text and that is a capable terminal, and nowhere
+/// Chooses where progress is drawn: on stderr if the output is text and that is a capable terminal, and nowhere
 /// otherwise.
 fn draw_target(format: Format) -> ProgressDrawTarget {
     if format == Format::Table && io::stderr().is_terminal() && !is_dumb_terminal() {

@@ -2,10 +2,14 @@
 
 use serde::Serialize;
 
-use crate::output::{Report, table, table_text, verdict_cell};
+use crate::output::{COLUMNS, Report, table, table_text, verdict_cell, wrapped};
 
 /// The maximum number of problems that one row lists. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 3;
+/// Spans the `RESULT` column and its padding.
+const INDENT: &str = "         ";
+/// The space between two table columns.
+const COLUMN_GAP: usize = 2;
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -17,12 +21,12 @@ pub struct Row {
 }
 
 impl Row {
-    /// Creates the row of a check that has passed. `details` says what was compared.
+    /// Creates the row of a passed check. `details` says what was compared.
     pub fn pass(name: &str, details: impl Into<String>) -> Self {
         Self { name: name.into(), passed: true, details: details.into() }
     }
 
-    /// Creates the row of a check that has failed. `details` says what is wrong.
+    /// Creates the row of a failed check. `details` says what is wrong.
     pub fn fail(name: &str, details: impl Into<String>) -> Self {
         Self { name: name.into(), passed: false, details: details.into() }
     }
@@ -58,17 +62,31 @@ impl CheckReport {
 
 impl Report for CheckReport {
     fn to_text(&self, colour: bool) -> String {
-        format!("{}\n{}", rows_text("CHECK", &self.checks, colour), if self.ok { "ok" } else { "FAILED" })
+        format!("{}\n{}", rows_text(&self.checks, colour), if self.ok { "ok" } else { "FAILED" })
     }
 }
 
-/// Formats results as a table. `heading` is the title of the column with the rows' names.
-pub fn rows_text(heading: &str, rows: &[Row], colour: bool) -> String {
-    let mut table = table(&["RESULT", heading, "DETAILS"], colour);
-    for Row { name, passed, details } in rows {
-        table.add_row([verdict_cell(if *passed { "PASS" } else { "FAIL" }, *passed), name.into(), details.into()]);
+/// Formats results as a table that fits [`COLUMNS`]. Details too long for their column are wrapped below their row.
+fn rows_text(rows: &[Row], colour: bool) -> String {
+    let name_width = rows.iter().map(|row| row.name.len()).fold("CHECK".len(), usize::max);
+    let details_width = COLUMNS.saturating_sub(INDENT.len() + name_width + COLUMN_GAP);
+    let fits = |row: &Row| row.details.len() <= details_width && !row.details.contains('\n');
+    let mut table = table(&["RESULT", "CHECK", "DETAILS"], colour);
+    for row in rows {
+        let verdict = verdict_cell(if row.passed { "PASS" } else { "FAIL" }, row.passed);
+        let details = if fits(row) { row.details.as_str() } else { "" };
+        table.add_row([verdict, row.name.as_str().into(), details.into()]);
     }
-    table_text(&table)
+    let mut lines: Vec<String> = table_text(&table).lines().map(str::to_owned).collect();
+    // The first line is the header.
+    for (line, row) in lines.iter_mut().skip(1).zip(rows) {
+        if !fits(row) {
+            for part in wrapped(&row.details, COLUMNS - INDENT.len()).lines() {
+                line.extend(["\n", INDENT, part]);
+            }
+        }
+    }
+    lines.join("\n")
 }
 
 #[cfg(test)]
@@ -79,9 +97,11 @@ mod tests {
     fn one_failed_row_fails_the_report() {
         let good = CheckReport::new(vec![Row::pass("a", "1")]);
         assert_eq!(good.to_text(false).lines().last(), Some("ok"));
-        let bad = CheckReport::new(vec![Row::pass("a", "1"), Row::fail("b", "2")]);
+        let bad = CheckReport::new(vec![Row::pass("a", "1"), Row::fail("b", "long details ".repeat(20))]);
+        let text = bad.to_text(false);
+        assert!(text.lines().all(|line| line.len() <= COLUMNS) && text.matches("long").count() == 20, "{text}");
         assert!(!bad.ok);
-        assert_eq!(bad.to_text(false).lines().last(), Some("FAILED"));
+        assert_eq!(text.lines().last(), Some("FAILED"));
     }
 
     #[test]

@@ -128,6 +128,7 @@ async fn check_finds_recorded_orders_and_fails_if_one_is_missing() {
     let check = ["check", "--config", &config, "--records", records_flag];
     let output = bazaar(&fake, &check).await;
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    assert!(text(&output.stdout).lines().all(|line| line.len() <= 80), "{}", text(&output.stdout));
     assert!(text(&output.stdout).ends_with("\nok\n"), "{}", text(&output.stdout));
 
     let mut lines = fs::read_to_string(&records).unwrap();
@@ -138,6 +139,7 @@ async fn check_finds_recorded_orders_and_fails_if_one_is_missing() {
     fs::write(&records, lines).unwrap();
     let output = bazaar(&fake, &check).await;
     assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stdout).lines().all(|line| line.len() <= 80), "{}", text(&output.stdout));
     assert!(text(&output.stdout).ends_with("\nFAILED\n"), "{}", text(&output.stdout));
     assert!(text(&output.stdout).contains("missing: number 999"), "{}", text(&output.stdout));
 }

@@ -1,4 +1,4 @@
-//! The JSON bodies with which operators read and change stocks, and move the leadership.
+//! JSON bodies of the admin API: stock reads, stock changes and leadership transfer.
 
 use bazaar_shop::{
     Reference, Stock,
@@ -104,12 +104,12 @@ pub enum ListingAction {
     Set,
 }
 
-/// A change of a stock. It has the fields of all actions, so that an error can say which ones the chosen action needs.
+/// A stock change. It has the fields of all actions, so that an error can say which ones the chosen action needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ListingBody {
-    /// For clients that cannot set the header `Idempotency-Key`.
+    /// For clients that cannot set the `Idempotency-Key` header.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<IdempotencyKey>,
@@ -167,7 +167,7 @@ mod maximum {
 }
 
 impl ListingBody {
-    /// Begins a change. Then set the fields that the action needs.
+    /// Starts a change. Then set the fields that the action needs.
     pub fn new(name: StockName, action: ListingAction) -> Self {
         Self {
             key: None,
@@ -187,7 +187,7 @@ impl ListingBody {
     }
 }
 
-/// An applied change of a stock.
+/// An applied stock change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = StockChange))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
@@ -211,7 +211,7 @@ pub struct Finding {
     pub problems: Vec<String>,
 }
 
-/// A transfer of the leadership.
+/// A leadership transfer.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::not_null;
 
-/// Trades that happen together or not at all.
+/// Trades that execute atomically: all or none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -60,7 +60,7 @@ pub struct LineBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
-    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    /// The price per unit, overriding the stock's price. Needs a token with the `manage` scope.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
@@ -108,8 +108,8 @@ pub struct BasketView {
 
 #[doc(hidden)]
 impl BasketView {
-    /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token has made the
-    /// basket, its key is replaced by a placeholder.
+    /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token made the basket,
+    /// its key is replaced by a placeholder.
     pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
         let total = basket.total();
         let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
@@ -172,7 +172,7 @@ impl From<PricedLine> for PricedLineView {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ConfirmBody {
-    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open.
+    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total differs, the error is `basket_changed`, and the hold stays open.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub total: Option<Total>,
@@ -191,7 +191,7 @@ impl ConfirmBody {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketChangeBody {
-    /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
+    /// Replaces the hold's lines. Units already held keep their price, so a line becomes two if the price has changed.
     /// A price that a manager has set is not kept: send it again.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048, nullable = false))]
@@ -260,11 +260,11 @@ pub struct AccountPage {
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Account))]
 pub struct AccountView {
     pub id: AccountId,
-    /// Sorted by name, without the stocks of which the account has nothing.
+    /// Sorted by name, omitting empty positions.
     pub positions: Vec<PositionView>,
 }
 
-/// What an account has of one stock.
+/// An account's position in one stock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Position))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]

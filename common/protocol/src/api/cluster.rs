@@ -24,7 +24,7 @@ pub enum Role {
 /// The health of a replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
-    /// The id of the replica.
+    /// The replica id.
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     pub role: Role,
@@ -51,12 +51,12 @@ pub struct Health {
     pub orders: u64,
     /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
     pub cluster_version: u8,
-    /// The newest cluster version that the replica's program supports.
+    /// The newest cluster version that the replica's binary supports.
     pub program_version: u8,
     /// The catalog's connection to this replica; on the leader, also its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<leases::HolderStatus>,
-    /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
+    /// The cluster id. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
     /// Set if this replica is empty or outdated, and the catalog or a frontend expects another cluster at its address.
@@ -65,13 +65,15 @@ pub struct Health {
     /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<ServiceAddress>,
-    /// What this replica knows to be wrong with itself or with other replicas.
+    /// Problems that this replica has detected in itself or in other replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ReplicaProblem>,
-    /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that it hears.
+    /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that report to
+    /// it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
-    /// One of the warnings, if this replica and a process that it hears have different tokens, ca_certificates or settings.
+    /// One of the warnings, if this replica and a process that reports to it have different tokens, CA certificates or
+    /// settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disagreement: Option<String>,
     /// On the leader: whether it refuses new writes because disks are nearly full.
@@ -80,7 +82,7 @@ pub struct Health {
     /// Whether `bazaar cluster isolate` has cut this replica off from the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
-    /// How long the replica's disk needs for a sync, in whole milliseconds.
+    /// The replica's fsync latency, in whole milliseconds.
     #[serde(default)]
     pub sync_ms: u64,
     /// The number of directories with the files of earlier repairs, which an operator should look at and delete.
@@ -139,7 +141,7 @@ impl Health {
         self.role == Role::Joining && !self.problems.is_empty()
     }
 
-    /// The role as a lower-case word for people, or `corrupt` if the replica cannot trust its data.
+    /// The role as a lower-case word for display, or `corrupt` if the replica cannot trust its data.
     pub fn role_name(&self) -> String {
         if self.is_corrupt() { "corrupt".into() } else { format!("{:?}", self.role).to_lowercase() }
     }
@@ -151,14 +153,14 @@ pub struct ReplicaProblem {
     /// The id of that replica.
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
-    /// The problem as a sentence for people.
+    /// A human-readable description of the problem.
     pub problem: String,
 }
 
 /// The service address of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceAddress {
-    /// The id of the replica.
+    /// The replica id.
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     /// The address of the service listener, as `host:port`.
@@ -181,7 +183,7 @@ pub enum MemberChange {
         /// The address of the admin listener, as `host:port`.
         admin: String,
     },
-    /// Gives a vote to a learner that has caught up. Removes the previous member with the same id.
+    /// Promotes a caught-up learner to voter. Removes the previous member with the same id.
     Promote {
         /// The id of the learner.
         #[schema(value_type = u64)]
@@ -189,13 +191,13 @@ pub enum MemberChange {
     },
     /// Changes nothing. Succeeds if a majority of the voters works without this one, so that it may stop.
     CheckStop {
-        /// The id of the member.
+        /// The member id.
         #[schema(value_type = u64)]
         id: ReplicaId,
     },
     /// Removes a member.
     Remove {
-        /// The id of the member.
+        /// The member id.
         #[schema(value_type = u64)]
         id: ReplicaId,
     },
@@ -213,7 +215,7 @@ pub struct Members {
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberView {
-    /// The id of the replica.
+    /// The replica id.
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     /// The incarnation of the replica: a random number that identifies its data directory, or 0 after `--bootstrap`.
@@ -241,7 +243,7 @@ pub struct MemberView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InitialMember {
-    /// The id of the replica.
+    /// The replica id.
     #[schema(value_type = u64)]
     pub id: ReplicaId,
     /// The incarnation of the replica, which identifies its data directory.
@@ -258,7 +260,7 @@ pub struct InitialMember {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapPlan {
-    /// The id of the cluster.
+    /// The cluster id.
     pub cluster_id: String,
     /// The initial members.
     pub members: Vec<InitialMember>,
@@ -284,7 +286,7 @@ pub enum BootstrapStep {
 /// The bootstrap state of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BootstrapView {
-    /// The id of the replica.
+    /// The replica id.
     #[schema(value_type = u64)]
     pub id: ReplicaId,
     /// The incarnation of the replica, which identifies its data directory.
@@ -308,7 +310,7 @@ pub fn is_restored_after(cluster: &str, other: &str) -> bool {
     cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
 }
 
-/// The advice for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
+/// The hint for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
 pub const LOST_CLUSTER_HINT: &str = "start the replicas with their data directories, or restore a backup; to give that \
      cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
 

@@ -19,14 +19,14 @@ pub struct EventView {
     pub time: Timestamp,
     #[serde(rename = "type")]
     pub kind: EventType,
-    /// The name of the token that has made the change. Bound tokens and anonymous readers see no other names.
+    /// The name of the token that made the change. Bound tokens and anonymous readers see no other names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
-    /// The id of the basket.
+    /// The basket id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basket: Option<u64>,
     /// The deadline of the hold.
@@ -70,7 +70,7 @@ impl EventView {
             },
             Event::Other(other) => Self {
                 kind: other.kind,
-                // The reference of a manager's change of a stock is not public.
+                // The reference of a manager's stock change is not public.
                 reference: if sees_all || other.stock.is_none() { other.reference.clone() } else { None },
                 basket: other.basket,
                 expires: other.expires,

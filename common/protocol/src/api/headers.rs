@@ -9,7 +9,7 @@ pub const CLUSTER_ID: &str = "x-cluster-id";
 /// Identifies a request in all processes that it reaches.
 pub const REQUEST_ID: &str = "x-request-id";
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// `true` if the response repeats the outcome of an earlier request with the same key.
+/// `true` if the response replays the outcome of an earlier request with the same key.
 pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
 /// On a frontend's response to a lookup: how the cache was used (`hit`, `miss` or `bypass`).
 pub const CACHE: &str = "x-cache";

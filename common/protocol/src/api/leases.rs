@@ -1,4 +1,4 @@
-//! What the granter of a lease reports about its holders.
+//! Lease holder status, as reported by the granter.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -9,7 +9,7 @@ pub struct HolderStatus {
     /// The round trip of its connection in microseconds, or null if it has none.
     #[schema(required)]
     pub round_trip_micros: Option<u64>,
-    /// What is wrong with it, for people, or null if nothing is.
+    /// A human-readable description of its problem, or null if it has none.
     #[schema(required)]
     pub problem: Option<String>,
 }

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{ApiError, ErrorKind};
 
-/// The reasons for which the leader rejects a change.
+/// The reasons why the leader rejects a change.
 pub const LISTING_ERRORS: [ErrorKind; 8] = [
     ErrorKind::StockNotFound,
     ErrorKind::QuantityLimit,
@@ -39,12 +39,12 @@ pub trait Leader: Sync {
     /// Returns the id of the cluster that this process belongs to.
     fn cluster(&self) -> impl Future<Output = Result<Arc<str>, ApiError>> + Send;
 
-    /// Sends a change of a stock to the leader, and returns the leader's decision.
+    /// Sends a stock change to the leader, and returns the leader's decision.
     fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
 }
 
-/// A change of a stock.
-// Only a schema, which says what each action takes. Programs read and write a `ListingBody`.
+/// A stock change.
+// Only a schema, which says what each action takes. The code reads and writes a `ListingBody`.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(tag = "action", rename_all = "lowercase")]
 #[schema(as = StockChangeBody)]
@@ -90,7 +90,7 @@ pub enum ListingRequest {
         name: StockName,
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
-        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
@@ -121,7 +121,7 @@ pub enum ListingRequest {
         sellers: Option<Sellers>,
         #[schema(nullable = false)]
         max_per_account: Option<Maximum>,
-        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
@@ -237,22 +237,22 @@ impl ListingBody {
     }
 }
 
-/// What the leader has decided about a change of a stock.
+/// What the leader has decided about a stock change.
 #[derive(Debug)]
 pub struct Decided {
     pub result: Result<ListingReceipt, ApiError>,
-    /// Whether the result repeats that of an earlier request with the same key.
+    /// Whether the result is replayed from an earlier request with the same key.
     pub is_replay: bool,
 }
 
-/// Submits a change of a stock to the leader, and returns its result.
+/// Submits a stock change to the leader, and returns its result.
 ///
 /// A change can require a version of the stock, and `named` is the cluster from which the client has that version.
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
     let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
-    // Only an update that names a version (in `version` or in `since`) needs the check of the cluster.
+    // Only an update that names a version (in `version` or in `since`) needs the cluster check.
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
         | Update { quantity: Some(QuantityChange::Count { since: Some(_), .. }), .. }),
@@ -294,7 +294,7 @@ fn listing_answer(name: StockName, decision: Decision) -> Decided {
     Decided { result, is_replay: decision.is_replay() }
 }
 
-/// The error for a change of a stock whose idempotency key was already used for a different request.
+/// The error for a stock change whose idempotency key was already used for a different request.
 fn listing_key_reused() -> ApiError {
     let mut error = ApiError::key_reused();
     error.message = "the idempotency key belongs to another request; use a new key for this change".into();

@@ -1,4 +1,4 @@
-//! The JSON bodies of the HTTP interfaces, which the servers and the command `bazaar` share.
+//! The JSON bodies of the HTTP interfaces, which the servers and the CLI share.
 //!
 //! The shop's own types are stored on disk, so their layout is hard to change, and they hold things that not every
 //! client may see. The API therefore has its own types. A type whose name ends in `Body` is usually a request, and
@@ -7,7 +7,7 @@
 //! For example, `POST /orders` is parsed as a [`TradeBody`], which [`TradeBody::with_key`] turns into a [`Trade`]. The
 //! resulting [`Order`] goes back as an [`OrderView`] inside [`Data`]. A failure goes back as an [`ErrorBody`].
 //!
-//! This file has stocks, trades and orders; begin with [`TradeBody`]. The submodules have one topic each.
+//! This file has stocks, trades and orders; start with [`TradeBody`]. The submodules have one topic each.
 //!
 //! The doc comments on types that derive `ToSchema` or `IntoParams` appear in the OpenAPI descriptions, so write them
 //! for users of the API.
@@ -52,8 +52,8 @@ use crate::{
     error::{ApiError, LineError},
 };
 
-/// The prefix of the id of a cluster that was restored from a backup. Such a cluster issues again the order numbers and
-/// versions that came after the backup, so they can mean something else than before.
+/// The prefix of the id of a cluster that was restored from a backup. Such a cluster reissues the order numbers and
+/// versions that came after the backup, so they can change their meaning.
 pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// The response to a successful request.
@@ -123,7 +123,7 @@ impl From<&Stock> for StockView {
     }
 }
 
-/// Stocks in the order of their names.
+/// Stocks sorted by name.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = StockPage))]
 pub struct StockList {
@@ -151,7 +151,7 @@ pub struct LeaderView {
     /// The age of the newest message that a quorum has acknowledged, in milliseconds.
     #[cfg_attr(feature = "internal", schema(required))]
     pub quorum_ack_age_ms: Option<u64>,
-    /// The id of the cluster.
+    /// The cluster id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 }
@@ -161,7 +161,7 @@ pub struct LeaderView {
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LookupQuery {
-    /// `stale` accepts a possibly old value, marked by the header `X-Consistency`, if no current one is available.
+    /// `stale` accepts a possibly old value, marked by the `X-Consistency` header, if no current one is available.
     #[param(inline)]
     pub consistency: Option<Consistency>,
 }
@@ -187,7 +187,7 @@ pub struct TradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
-    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    /// The price per unit, overriding the stock's price. Needs a token with the `manage` scope.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
@@ -232,7 +232,7 @@ impl TradeBody {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct KeyedTradeBody {
-    /// Ensures that the trade happens at most once, even if the client sends it again.
+    /// Ensures that the trade happens at most once, even if the client retries.
     pub key: IdempotencyKey,
     pub name: StockName,
     #[serde(rename = "type")]
@@ -242,11 +242,11 @@ pub struct KeyedTradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub limit_price: Option<Cents>,
-    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    /// The price per unit, overriding the stock's price. Needs a token with the `manage` scope.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
-    /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+    /// The trade is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(
         feature = "internal",
@@ -401,8 +401,8 @@ impl From<&ReadOrder> for OrderView {
 
 #[doc(hidden)]
 impl OrderView {
-    /// Builds the JSON form of an order for a client whose token is called `scope`. If another token has made the
-    /// order, its key is replaced by a placeholder.
+    /// Builds the JSON form of an order for a client whose token is called `scope`. If another token made the order,
+    /// its key is replaced by a placeholder.
     #[cfg(feature = "internal")]
     pub fn seen_by(order: &ReadOrder, scope: Option<&KeyScope>) -> Self {
         Self { returned: (order.side == Side::Buy).then_some(order.returned), ..Self::in_event(order, scope) }
@@ -475,7 +475,7 @@ impl<'de> Deserialize<'de> for KeyOutcome {
 }
 
 impl KeyOutcome {
-    /// Reads only the fields of the variant that `type` names, because a later server may add any others.
+    /// Reads only the fields of the variant that `type` names, because a newer server may add any others.
     fn from_json(text: &str) -> serde_json::Result<Self> {
         use serde::de::Error;
         use serde_json::{from_str, value::RawValue};

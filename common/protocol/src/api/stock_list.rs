@@ -26,13 +26,13 @@ impl StockList {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct StockPageQuery {
-    /// The page begins after this name, or at the first one if this is empty.
+    /// The page starts after this name, or at the first one if this is empty.
     #[param(pattern = "^([A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*)?$", max_length = 64)]
     after: Option<String>,
-    /// The most stocks in the page; 100 if only `after` or `prefix` is given.
+    /// The maximum page size; 100 if only `after` or `prefix` is given.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Only names that begin with this text. Case matters.
+    /// Only names that start with this text. Case-sensitive.
     #[param(max_length = 64)]
     prefix: Option<String>,
 }
@@ -57,7 +57,7 @@ impl StockPageQuery {
     }
 }
 
-/// A request for one page of stocks: up to `limit` names that begin with `prefix` and sort after `after`.
+/// A request for one page of stocks: up to `limit` names that start with `prefix` and sort after `after`.
 #[derive(Debug)]
 pub struct StockPage {
     pub after: Option<StockName>,
@@ -85,7 +85,7 @@ impl StockPage {
         let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
         let mut rest = matching.filter(|stock| stock.is_listed());
         let data: Vec<StockView> = rest.by_ref().take(self.limit).map(StockView::from).collect();
-        // If another stock follows, the next page begins after the last name of this one.
+        // If another stock follows, the next page starts after the last name of this one.
         StockList { next_after: Some(rest.next().and(data.last()).map(|last| last.name)), data }
     }
 

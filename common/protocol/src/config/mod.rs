@@ -4,11 +4,11 @@
 //! Each section of the file is one struct here, and [`ClusterConfig`] is the whole. Only the `[[replica]]` sections are
 //! required.
 //!
-//! A mistake must stop a process at its start, with one line that names the setting. So unknown settings are errors,
-//! and [`ClusterConfig::parse`] also checks the range of each number. Begin reading there.
+//! An invalid configuration must fail at startup, with one line that names the setting. So unknown settings are errors,
+//! and [`ClusterConfig::parse`] also checks the range of each number. Start reading there.
 //!
-//! Operators change the file one host at a time, so a cluster must work with any mixture of valid files. A value on which
-//! all processes must agree, such as the duration of a lease, is therefore a constant and not a setting.
+//! Operators change the file one host at a time, so a cluster must work with any mixture of valid files. A value on
+//! which all processes must agree, such as the lease duration, is therefore a constant and not a setting.
 //!
 //! [`stocks_file`] reads the other file that operators write: the list of stocks.
 
@@ -29,7 +29,7 @@ use crate::{
 /// Every frontend checks the replicas at least this often. A leader relies on that to notice that no frontend reaches it.
 pub const HEALTH_CHECK_INTERVAL_MS_MAX: u64 = 1_000;
 
-/// A mistake in a configuration or stocks file, as one line of text. Callers add the name of the file.
+/// An error in a configuration or stocks file, as one line of text. Callers add the name of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -58,7 +58,7 @@ pub struct ClusterConfig {
     pub replicas: Vec<ReplicaConfig>,
 }
 
-/// The section `[frontend]`.
+/// The `[frontend]` section.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FrontendConfig {
@@ -79,7 +79,7 @@ pub struct FrontendConfig {
     pub read_consistency: ReadConsistency,
     /// The maximum number of trades and order reads that can wait at the same time. Each client gets a share.
     pub queued_trades_max: usize,
-    /// The maximum number of client connections at the same time; 3,000 if not set.
+    /// The maximum number of concurrent client connections; 3,000 if not set.
     pub connections_max: Option<usize>,
     /// How long a client's connection can be idle before it is closed.
     pub idle_timeout_ms: u64,
@@ -109,7 +109,7 @@ impl Default for FrontendConfig {
     }
 }
 
-/// How a frontend answers a lookup while the catalog cannot guarantee current values.
+/// How a frontend responds to a lookup while the catalog cannot guarantee current values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReadConsistency {
@@ -132,13 +132,13 @@ impl FromStr for ReadConsistency {
     }
 }
 
-/// The section `[catalog]`.
+/// The `[catalog]` section.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CatalogConfig {
     /// The address of the catalog's listener.
     pub service: Address,
-    /// The file with the stocks to list on the first start. Relative to the directory of the configuration file.
+    /// The file with the stocks to list on the first start. Relative to the configuration file's directory.
     pub stocks: String,
 }
 
@@ -154,7 +154,7 @@ impl Default for CatalogConfig {
 /// for leases that another process has granted. If that process had a longer TTL, a cache could return an old quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
-    /// The duration of a lease. At least three times `renew_ms`.
+    /// The lease duration. At least three times `renew_ms`.
     pub ttl_ms: u64,
     /// How often holders renew their lease.
     pub renew_ms: u64,
@@ -169,12 +169,12 @@ impl Default for LeaseConfig {
 }
 
 impl LeaseConfig {
-    /// The duration of a lease (its time to live).
+    /// The lease duration (its time to live).
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
     }
 
-    /// How often the holder of a lease asks for a new one.
+    /// How often a lease holder asks for a new one.
     pub fn renew_every(&self) -> Duration {
         Duration::from_millis(self.renew_ms)
     }
@@ -192,7 +192,7 @@ impl LeaseConfig {
     }
 }
 
-/// Whether a healthy leader should hand its leadership to a particular replica.
+/// Whether a healthy leader should transfer leadership to a particular replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderPreference {
@@ -209,7 +209,7 @@ impl LeaderPreference {
     }
 }
 
-/// The section `[raft]`: the timing of elections, and the size of the log.
+/// The `[raft]` section: election timing and log size.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTuning {
@@ -257,7 +257,7 @@ impl RaftTuning {
 }
 
 /// The TLS files. `{process}` in a path stands for the name of the process: `frontend`, `catalog`, `replica-2`, or
-/// `operator` for the client. Paths are relative to the directory of the configuration file.
+/// `operator` for the client. Paths are relative to the configuration file's directory.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
@@ -266,7 +266,7 @@ pub struct TlsConfig {
     /// The certificate of the process, followed by intermediate certificates.
     pub certificate: String,
     pub key: String,
-    /// A different certificate for the public listener, for example one that browsers trust.
+    /// Separate certificate for the public listener, for example one that browsers trust.
     pub public_certificate: Option<String>,
     pub public_key: Option<String>,
 }
@@ -279,11 +279,11 @@ impl TlsConfig {
     }
 }
 
-/// The section `[auth]`, which makes the servers require tokens.
+/// The `[auth]` section, which makes the servers require tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthConfig {
-    /// The file with the tokens. Relative to the directory of the configuration file.
+    /// The tokens file. Relative to the configuration file's directory.
     pub tokens: String,
     /// Allows lookups and order reads without a token.
     #[serde(default)]
@@ -294,7 +294,7 @@ pub struct AuthConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The id of the replica. Ids start at 1, and no two replicas have the same.
+    /// The replica id. Ids start at 1, and no two replicas have the same.
     pub id: ReplicaId,
     /// For trades, reads and health checks.
     pub service: Address,

@@ -1,4 +1,4 @@
-//! The events that a replica records: elections, votes, overwritten entries, snapshots, changes of membership.
+//! The events that a replica records: elections, votes, overwritten entries, snapshots, membership changes.
 
 use std::{fmt, time::Duration};
 
@@ -17,9 +17,9 @@ pub struct RaftEvent {
     /// The category: `process`, `election`, `vote`, `step_down`, `leader`, `transfer`, `log`, `snapshot`, `membership`,
     /// `catch_up` or `contact`.
     pub kind: String,
-    /// The event as a sentence for people. Its wording can change: programs read `details`.
+    /// A human-readable description. Its wording can change, so applications should read `details`.
     pub what: String,
-    /// The event for programs.
+    /// The event in machine-readable form.
     #[serde(default)]
     pub details: EventDetails,
 }
@@ -218,7 +218,7 @@ impl RaftEvent {
         Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
     }
 
-    /// Whether the replica came back from a crash, a stop, a pause or a cut.
+    /// Whether the replica came back from a crash, a stop, a pause or a partition.
     pub fn is_return(&self) -> bool {
         matches!(self.details, EventDetails::Started { .. } | EventDetails::Healed | EventDetails::Resumed)
     }
@@ -327,7 +327,7 @@ impl fmt::Display for EventDetails {
             Self::Resumed => write!(f, "was resumed"),
             Self::FoundByFrontend { checks } => write!(f, "was found by a frontend: {}", HealthCheck::describe(checks)),
             Self::FollowerBack { replica, silent_ms } => {
-                write!(f, "replica {replica} responds again after {:.1} s", seconds(silent_ms))
+                write!(f, "replica {replica} is responding again after {:.1} s", seconds(silent_ms))
             }
             Self::Other => write!(f, "an event of another version"),
         }

@@ -19,7 +19,7 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     let leader = newest_leader(reports);
     let mut observers: Vec<&Health> = healths(reports).collect();
     if let Some(leader) = leader {
-        // Believe only the leader and the reliable voters. A follower that is cut off would blame all frontends, and
+        // Trust only the leader and the reliable voters. A partitioned follower would blame all frontends, and
         // frontends send nothing to a replica without a vote.
         let faulty = unreliable(&observers, leader);
         let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);

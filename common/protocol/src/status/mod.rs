@@ -1,8 +1,8 @@
 //! What processes report about themselves, and what follows from those reports for the cluster.
 //!
 //! Each process knows only its own state and its own links. To say whether the cluster works, or what happened during a
-//! failover, a program must ask several processes and combine their reports. The command `bazaar` and the dashboard
-//! both do that. They send the requests themselves, and share the types and the reasoning in this module.
+//! failover, a caller must query several processes and combine their reports. The CLI and the dashboard both do that.
+//! They send the requests themselves, and share the types and the reasoning in this module.
 //!
 //! # How the parts work together
 //!
@@ -10,8 +10,8 @@
 //!   frontends in the reports of the replicas and the catalog.
 //! - [`raft_view`] is the Raft state and the log of one replica. It also compares the logs of several replicas, to tell
 //!   whether an entry is committed.
-//! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] combines them into
-//!   the account of an election, and [`summary`] condenses repeated measurements.
+//! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] combines them into an
+//!   election timeline, and [`summary`] condenses repeated measurements.
 //!
 //! # Invariants
 //!
@@ -28,7 +28,7 @@
 //! health, afterwards   Degraded: replica 2 leads term 8; cannot lose another replica; replica 3 is down (refused)
 //! ```
 //!
-//! Begin reading at [`health`].
+//! Start reading at [`health`].
 
 pub mod events;
 pub mod failover;

@@ -34,13 +34,13 @@ pub struct RaftView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
     pub membership: MembershipView,
-    /// On the leader: how far the other members are.
+    /// On the leader: the replication progress of the other members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerView>,
     /// On the leader: milliseconds since the newest message that a quorum has acknowledged was sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum_ack_age_ms: Option<u64>,
-    /// On the leader: trades up to this log index may be answered.
+    /// On the leader: trades up to this log index may be acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<u64>,
     /// On the leader: the catalog shows the stocks as of this log index.
@@ -97,8 +97,8 @@ impl LogView {
     fn judge(&self, entry: LogPosition) -> Option<EntryState> {
         let committed = self.committed?;
         if entry.index > committed.index {
-            // The entry lies beyond the committed part. Terms never fall within a log, so an entry with an older term
-            // than the last committed one can never be committed there. Otherwise its fate is still open.
+            // The entry lies beyond the committed part. Terms never decrease within a log, so an entry with an older
+            // term than the last committed one can never be committed there. Otherwise its fate is still open.
             return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
         }
         // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
@@ -107,7 +107,7 @@ impl LogView {
             (Some(_), _) => Some(EntryState::Conflicting),
             // This log has purged the index, so only the last purged entry can decide. If it has the same term, one
             // leader wrote both entries, and the earlier one is committed too. If it has an older term, the entry
-            // conflicts, because terms never fall within a log.
+            // conflicts, because terms never decrease within a log.
             (None, Some(purged)) if purged.term == entry.term => Some(EntryState::Committed),
             (None, Some(purged)) if purged.term < entry.term => Some(EntryState::Conflicting),
             (None, _) => Some(EntryState::Unknown),

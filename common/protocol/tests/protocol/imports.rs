@@ -76,9 +76,9 @@ fn a_value_that_could_be_changed_or_lost_is_an_error() {
         fails(&format!("name;price;quantity\nA;{price};1"), "line 2: price");
     }
     for (rows, expected) in [
-        ("A,1,1,\"open\nB,1,1,", "line 2: a value begins with a quote"),
-        ("A,1,1,\"open\nB,1,1,\"x\"", "line 2: a value begins with a quote"),
-        ("A,\"1\"5,1,", "line 2: a value begins with a quote"),
+        ("A,1,1,\"open\nB,1,1,", "line 2: malformed quoted value"),
+        ("A,1,1,\"open\nB,1,1,\"x\"", "line 2: malformed quoted value"),
+        ("A,\"1\"5,1,", "line 2: malformed quoted value"),
         ("A,1,1,\"x\r\ny\"\r\n\r\nB,1,50,3,", "line 5: expected 4 values"),
         ("A,1,1,\n#B,1,1,", "line 3: stock name"),
         ("4.00638E+12,1,1,", "line 2: stock name"),

@@ -218,7 +218,7 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     assert_eq!(error(toml), expected.join("; "));
     let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";
     let expected = [
-        "line 3: expected 4 values like in the header, got 3",
+        "line 3: expected 4 values to match the header, got 3",
         "line 4: expected a whole number from 1 to 1000000000000000, in digits only, got \"0\"",
         "line 5: price must look like 1234.50: digits, a point, and at most two decimals, got \"free\"",
         "line 6: the quantity of 7 exceeds max_quantity, which is 5",

@@ -1,7 +1,7 @@
 //! The format of backup files.
 //!
 //! A backup is a snapshot of one replica's state, which is a directory of database files, packed into a single file. It
-//! may lie on a disk for years or travel through a pipe. So it is written and read in one pass, and it carries its own
+//! may sit on a disk for years or travel through a pipe. So it is written and read in one pass, and it carries its own
 //! checksums.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! trailer  BLAKE3 of header and files (32 bytes)
 //! ```
 //!
-//! Numbers are big-endian. The trailer detects any corruption, and the other checksums tell where it is. If one bit of the
+//! Numbers are big-endian. The trailer detects any corruption, and the other checksums locate it. If one bit of the
 //! second file flips, for example, the reader stops after that file and names it in the error.
 //!
 //! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
@@ -36,7 +36,7 @@ use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
 
 /// The first bytes of every backup file.
 pub const MAGIC: [u8; 8] = *b"BAZAARBK";
-/// A user gives this file name to read a backup from standard input, or to write one to standard output.
+/// A user gives this file name to read a backup from stdin, or to write one to stdout.
 pub const STANDARD_STREAM: &str = "-";
 const FORMAT: u32 = 1;
 /// The largest manifest that is written or read. It is enough for a snapshot with the maximum number of files.
@@ -217,7 +217,7 @@ impl<F: Files> Archive<F> {
     /// shorter than the manifest says.
     fn next_part(&mut self) -> io::Result<Part<F::File>> {
         if let Part::File(file) = &self.part
-            // `limit` is the number of bytes that the manifest promises, but that were not read.
+            // `limit` is the number of bytes that the manifest declares, but that were not read.
             && file.limit() > 0
         {
             let message = format!("a file became {} bytes shorter while it was read", file.limit());
@@ -254,14 +254,14 @@ impl<F: Files> Read for Archive<F> {
 fn header(manifest: &Manifest) -> io::Result<Vec<u8>> {
     let manifest = serde_json::to_vec(manifest).expect("a manifest is plain JSON");
     let length = u32::try_from(manifest.len()).ok().filter(|length| *length <= MANIFEST_BYTES_MAX);
-    let length = length.ok_or_else(|| io::Error::other("the manifest of the backup is too large"))?;
+    let length = length.ok_or_else(|| io::Error::other("the backup manifest is too large"))?;
     let mut header = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &manifest].concat();
     let crc32 = crc32fast::hash(&header);
     header.extend_from_slice(&crc32.to_be_bytes());
     Ok(header)
 }
 
-/// Opens a backup file, or standard input for [`STANDARD_STREAM`].
+/// Opens a backup file, or stdin for [`STANDARD_STREAM`].
 pub fn open_backup(path: &Path) -> io::Result<File> {
     if path.as_os_str() == STANDARD_STREAM {
         Ok(io::stdin().as_fd().try_clone_to_owned()?.into())

@@ -1,7 +1,7 @@
-//! Notices that the daily backups have stopped.
+//! Detects that the daily backups have stopped.
 //!
-//! A timer that fails tells nobody. It writes into the directory `backups`, beside the data directories of the replicas. So
-//! each replica looks there, and its warning reaches `bazaar status` and the alerts.
+//! The backup timer can fail silently. It writes to `backups`, next to the replicas' data directories, so each replica
+//! checks that directory, and its warning reaches `bazaar status` and the alerts.
 
 use std::{
     fs,
@@ -36,7 +36,7 @@ fn warning(directory: &Path, now: SystemTime) -> Option<String> {
     (age > AGE_MAX).then(|| {
         let directory = directory.display();
         let hours = age.as_secs() / 3_600;
-        format!("{directory} has got no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
+        format!("{directory} has had no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
     })
 }
 

@@ -1,5 +1,5 @@
-//! Admits a request as that of a sender, or rejects it before its body is read. Single routes of internal listeners can
-//! be restricted to certain certificates and tokens. The routes can be a `Router` or an `OpenApiRouter`.
+//! Authenticates a request, or rejects it before its body is read. Individual routes of internal listeners can be
+//! restricted to certain certificates and tokens. The routes can be a `Router` or an `OpenApiRouter`.
 
 use axum::{
     extract::Request,

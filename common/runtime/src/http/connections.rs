@@ -1,4 +1,4 @@
-//! Shares the connections of a listener between the addresses of its clients.
+//! Shares a listener's connection slots fairly among client addresses.
 
 use std::{
     collections::{BTreeMap, HashMap},

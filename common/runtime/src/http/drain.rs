@@ -45,7 +45,7 @@ where
 /// Receives the part of a body that the handler did not read.
 pub(super) struct BodyWatch {
     unread: oneshot::Receiver<Unread>,
-    /// Whether the client has sent the header `Expect`, and so waits for '100 Continue' before it sends the body.
+    /// Whether the client has sent the `Expect` header, and so waits for '100 Continue' before it sends the body.
     awaits_continue: bool,
 }
 

@@ -57,7 +57,7 @@ impl IntoResponse for ApiFailure {
         let body = json_line(&ErrorBody { error: self.0.clone() });
         let mut response = with_status(&self.0, body);
         // Attach the error to the response. The middleware reads it for logs and metrics, and renders it again if the
-        // client accepts the format of RFC 9457.
+        // client accepts the RFC 9457 format.
         response.extensions_mut().insert(self.0);
         response
     }
@@ -102,7 +102,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    /// Converts an error to the format of RFC 9457. The fields `leader` and `cluster_id` are left out.
+    /// Converts an error to the RFC 9457 format. The fields `leader` and `cluster_id` are left out.
     pub(crate) fn of(error: &ApiError) -> Self {
         let ApiError {
             code: status,

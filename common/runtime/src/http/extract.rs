@@ -1,4 +1,4 @@
-//! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
+//! Extractors for request bodies, query strings and idempotency keys, with size limits and timeouts.
 
 use std::{error::Error as _, sync::Arc, time::Duration};
 
@@ -150,7 +150,7 @@ pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
     essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
 }
 
-/// Returns the key in the header `Idempotency-Key`, or in `X-Idempotency-Key`, as some libraries call it.
+/// Returns the key in the `Idempotency-Key` header, or in `X-Idempotency-Key`, as some libraries call it.
 ///
 /// # Errors
 /// If the key is invalid, the header is repeated, the two headers differ, or the name of a header looks like a
@@ -181,7 +181,7 @@ pub fn has_key_header(headers: &HeaderMap) -> bool {
     !matches!(idempotency_key(headers), Ok(None))
 }
 
-/// Reads the header `X-Cluster-Id`, which names the cluster that issued the order numbers and versions in a message.
+/// Reads the `X-Cluster-Id` header, which names the cluster that issued the order numbers and versions in a message.
 /// Fails if the header is invalid or repeated.
 pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
     let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
@@ -192,7 +192,7 @@ pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure
     }
 }
 
-/// Adds the header `X-Cluster-Id`, if the cluster is known.
+/// Adds the `X-Cluster-Id` header, if the cluster is known.
 pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Response {
     if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
         response.headers_mut().insert(const { HeaderName::from_static(names::CLUSTER_ID) }, cluster);
@@ -200,8 +200,8 @@ pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Resp
     response
 }
 
-/// Reads the stock version that a trade requires from the header `If-Match`, which holds the `ETag` of the stock. If
-/// the tag names no cluster, the cluster is taken from the header `X-Cluster-Id`.
+/// Reads the stock version that a trade requires from the `If-Match` header, which holds the `ETag` of the stock. If
+/// the tag names no cluster, the cluster is taken from the `X-Cluster-Id` header.
 pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, ApiFailure> {
     let named = named_cluster(headers)?;
     let mut tags = headers.get_all(header::IF_MATCH).iter();
@@ -219,7 +219,7 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, Ap
     }
 }
 
-/// Fails if a batch of trades has the header `If-Match`. The header cannot say which stock it means, and ignoring it
+/// Fails if a batch of trades has the `If-Match` header. The header cannot say which stock it means, and ignoring it
 /// could execute trades that the client wanted rejected.
 pub fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
     if headers.contains_key(header::IF_MATCH) {

@@ -1,4 +1,4 @@
-//! Shares limited resources between clients, so that one of them cannot take everything (ADR 0015).
+//! Shares limited resources between clients, so that none can monopolize them (ADR 0015).
 
 use std::{
     collections::HashMap,
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpStream, sync::Notify, time::timeout};
 
-/// How long a request waits for its share. Waiting slows a client down; after a quick rejection it would send again at
-/// once, which costs more.
+/// How long a request waits for its share. Waiting slows a client down; after a quick rejection it would retry
+/// immediately, which costs more.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A request counts as small if this many requests of its size fit into the pool.
 const SMALL_PER_POOL: usize = 512;

@@ -36,7 +36,7 @@ pub async fn change(
     let Json(body) = body.map_err(|failure| failure.undecided(Attempt::MaybeRetry))?;
     let attempt = Attempt::retry_if(body.key.is_some() || has_key_header(&headers));
     if headers.contains_key(header::IF_MATCH) {
-        let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
+        let message = "a stock change cannot have If-Match; send version with the action 'set' or 'lower'";
         return Err(ApiFailure::invalid(message).undecided(attempt));
     }
     let named = named_cluster(&headers).map_err(|failure| failure.undecided(attempt))?;

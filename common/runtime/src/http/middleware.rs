@@ -188,7 +188,7 @@ impl HttpService {
         matches!(self.audience, Audience::Public { .. })
     }
 
-    /// Returns the id in the header `X-Request-Id`, or a new id if that one is missing or invalid.
+    /// Returns the id in the `X-Request-Id` header, or a new id if that one is missing or invalid.
     fn request_id(&self, headers: &HeaderMap) -> RequestId {
         let bytes_max = REQUEST_ID_BYTES_MAX + if self.is_public() { 0 } else { SHARED_WITH_BYTES_MAX };
         let sent = headers.get(REQUEST_ID).and_then(|id| RequestId::from_sender(id.as_bytes(), bytes_max));
@@ -239,9 +239,9 @@ impl HttpService {
     }
 }
 
-/// Makes `routes` answer an unknown path with 404 and the message `not_found`, and an unknown method with 405.
+/// Makes `routes` respond to an unknown path with 404 and the message `not_found`, and to an unknown method with 405.
 fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
-    let not_allowed = "method not allowed; the header Allow lists the methods of this path";
+    let not_allowed = "method not allowed; the Allow header lists the methods of this path";
     routes
         .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
         .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })

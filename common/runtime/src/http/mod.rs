@@ -1,8 +1,8 @@
 //! The HTTP server that all listeners share.
 //!
-//! A listener may face clients that are slow, broken or hostile. No such client may use up the connections or the
-//! memory of the process, or keep other clients waiting. And when a request fails, its client must learn whether a
-//! trade may have happened. This module provides both, so that a handler only has to do its own job.
+//! A listener may face clients that are slow, broken or hostile. No such client may exhaust the process's connections
+//! or memory, or starve other clients. When a request fails, its client must learn whether a trade may have happened.
+//! This module provides both, so that a handler only has to do its own job.
 //!
 //! # The path of a request
 //!
@@ -13,7 +13,7 @@
 //! 3. The handler reads the body with the extractors of [`extract`], which limit its size and its time. If the handler
 //!    needs a place in a queue or much memory, it takes a share of a [`fair::Pool`].
 //! 4. [`error`] turns a failure into a JSON response. The middleware logs slow and failed requests, and discards any
-//!    part of the body that nobody has read (`drain.rs`).
+//!    unread part of the body (`drain.rs`).
 //!
 //! [`probes`] and [`listings`] have handlers that several servers use.
 //!
@@ -32,7 +32,7 @@
 //! key may have been executed. The unread body is discarded in the background, so the client can use the connection
 //! again.
 //!
-//! Begin with `HttpService::call` in [`middleware`], which has all steps of a request in order.
+//! Start with `HttpService::call` in [`middleware`], which has all steps of a request in order.
 
 pub mod access;
 pub(crate) mod connections;

@@ -29,13 +29,13 @@ pub fn liveness_and_metrics(update_gauges: impl Fn() + Send + Sync + 'static) ->
         .merge(liveness())
 }
 
-/// Check whether the process runs
+/// Check whether the process is running
 ///
 /// The result does not depend on other processes.
 #[utoipa::path(
     get, path = "/livez", operation_id = "get_liveness", tag = "probes",
     responses((
-        status = 200, description = "The process runs.", body = String, content_type = "text/plain; charset=utf-8",
+        status = 200, description = "The process is running.", body = String, content_type = "text/plain; charset=utf-8",
         example = "ok\n",
     )),
 )]
@@ -49,7 +49,7 @@ async fn livez() -> &'static str {
     responses((status = 200, description = "The metrics.", body = String, content_type = METRICS_MEDIA_TYPE)),
 )]
 async fn metrics(State(update_gauges): State<UpdateGauges>) -> Result<impl IntoResponse, ApiFailure> {
-    // The process's metrics are read from files, which would block a thread of the runtime.
+    // The process's metrics are read from files, which would block a runtime thread.
     let rendered = tokio::task::spawn_blocking(move || {
         update_gauges();
         let mut text = metrics_handle().render();

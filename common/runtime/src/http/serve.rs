@@ -45,7 +45,7 @@ use crate::{
     telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
 };
 
-/// How long open requests can take after the grace period of the shutdown.
+/// How long in-flight requests can take after the shutdown grace period.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -172,7 +172,7 @@ async fn accept(
     // Close the port now. Otherwise new connections would wait for the end of the process, and then be reset.
     drop(listener);
     connections.close();
-    // A connection that looks idle may have a request on its way. Closing it now would fail that request, and the client
+    // A connection that looks idle may have a request in flight. Closing it now would fail that request, and the client
     // could not tell whether its trade happened. So busy clients get the time to receive 'Connection: close'.
     if !limits.shutdown_grace.is_zero() {
         let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
@@ -305,7 +305,7 @@ impl Server {
     }
 
     /// Runs hyper on the connection. Once `must_close` completes, the connection ends after its current response. If a
-    /// handler wants to take over the connection, its wish is stored in `upgrade`.
+    /// handler wants to take over the connection, that request is stored in `upgrade`.
     async fn serve_http(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,

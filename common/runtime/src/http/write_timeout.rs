@@ -70,7 +70,7 @@ impl<S> StallLimited<S> {
         let stall_max = self.stall_max;
         // Start the timer if it is not running, and return `Pending` until it has expired.
         ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(stall_max))).as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading")))
     }
 }
 

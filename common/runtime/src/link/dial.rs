@@ -12,20 +12,19 @@ use crate::{
     security::tls::{Connector, Identity},
 };
 
-/// The first pause between two attempts to connect; each further pause is twice as long. It is short because a failover
-/// waits until the old leader's port has refused an attempt, and a killed process closes that port a moment after its
-/// connections.
+/// The initial reconnect backoff, which doubles after each attempt. It is short because a failover waits until the old
+/// leader's port has refused an attempt, and a killed process closes that port a moment after its connections.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// The longest usual pause between two attempts. A process that has restarted is found within this time.
+/// The usual maximum backoff. A process that has restarted is found within this time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The longest pause after the other side has rejected the handshake. Such an attempt costs both sides a TLS handshake,
-/// and will keep failing until an operator acts.
+/// The maximum backoff after a rejected handshake. Such an attempt costs both sides a TLS handshake, and will keep
+/// failing until an operator acts.
 const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Failures are logged when they have lasted this long. Shorter ones are normal while a process starts.
 const QUIET_FAILURES_MAX: Duration = Duration::from_secs(2);
 
-/// Opens links to one other process. It remembers earlier attempts, so that a caller can retry in a loop without a
-/// pause of its own.
+/// Opens links to one other process. It remembers earlier attempts, so that a caller can retry in a loop without its
+/// own backoff.
 pub struct Dialer {
     connector: Connector,
     from: Identity,

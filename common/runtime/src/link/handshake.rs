@@ -1,4 +1,4 @@
-//! The handshake of a link: an HTTP upgrade whose header [`HELLO`] says who calls whom.
+//! The handshake of a link: an HTTP upgrade whose header [`HELLO`] identifies both ends.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::{
     security::tls::{Identity, Peer},
 };
 
-/// The value of the header `Upgrade`. Raise its number when programs can no longer read each other's messages.
+/// The value of the `Upgrade` header. Raise its number when releases can no longer read each other's messages.
 const PROTOCOL: &str = "bazaar-link/11";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
@@ -61,7 +61,7 @@ impl<P: Protocol> Hello<P> {
         Ok(hello)
     }
 
-    /// Like [`Self::of`], without the check of the cluster. Use it to learn who calls, never to accept a link.
+    /// Like [`Self::of`], without the cluster check. Use it to learn who calls, never to accept a link.
     pub fn of_any_cluster(request: &Request, own: Identity) -> Result<Self, ApiError> {
         let headers = request.headers();
         let is_upgrade = headers.get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
@@ -79,8 +79,8 @@ impl<P: Protocol> Hello<P> {
             let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        // Check that the dialer has reached the right process, before any check of the cluster. Otherwise an outdated
-        // address could make the dialer believe that its cluster was replaced.
+        // Check that the dialer has reached the right process, before any cluster check. Otherwise an outdated address
+        // could make the dialer believe that its cluster was replaced.
         if hello.to != own {
             let message = format!("this is the address of {own}, not of {}", hello.to);
             return Err(ApiError::new(ErrorKind::NotFound, message));

@@ -1,11 +1,11 @@
-//! Cuts a replica of a local cluster off from the other replicas, so that people can watch a network partition.
+//! Cuts a replica of a local cluster off from the other replicas, to demonstrate a network partition.
 //!
 //! The cut behaves like an unplugged cable. The links between this replica and the others neither read nor write, and new
 //! ones time out. Nobody gets an error, so both sides find out only by the silence. If the cut ends before a link has
 //! closed, its messages arrive late, as they would after TCP's retransmissions. Links to frontends and to the catalog, and
 //! all HTTP requests, still work.
 //!
-//! Only a signal begins or ends the cut, and only in a process that has called [`enable`]. `bazaar cluster` starts its
+//! Only a signal starts or ends the cut, and only in a process that has called [`enable`]. `bazaar cluster` starts its
 //! replicas that way. So no request can cause a cut, and a restart of the process ends it.
 
 use std::{io, pin::pin, sync::OnceLock};
@@ -62,7 +62,7 @@ pub fn resumptions() -> io::Result<Signal> {
     signal(SignalKind::from_raw(rustix::process::Signal::CONT.as_raw()))
 }
 
-/// Tells one link whether it must stand still because this replica is isolated.
+/// Tells one link whether it must stall because this replica is isolated.
 pub(super) struct Cut(Option<watch::Receiver<bool>>);
 
 impl Cut {

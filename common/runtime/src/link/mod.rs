@@ -1,4 +1,4 @@
-//! The one transport between our processes: a lasting connection over which both sides send messages (ADR 0004).
+//! The one transport between our processes: a persistent connection over which both sides send messages (ADR 0004).
 //!
 //! # Who talks to whom
 //!
@@ -10,43 +10,44 @@
 //! | catalog | every replica | one for its lease and the changed stocks | `CatalogHello` |
 //! | replica | every other replica | one for votes, heartbeats and status, one for entries and snapshots | `PeerHello` |
 //!
-//! A link carries its messages in order, so a long one delays all behind it. That is the only reason for a second link
-//! between two processes. All links are opened in advance and kept open, so a failover waits for no handshake.
+//! A link carries its messages in order, so a large one causes head-of-line blocking. That is the only reason for a
+//! second link between two processes. All links are opened in advance and kept open, so a failover waits for no
+//! handshake.
 //!
 //! # The life of a link
 //!
-//! A [`Dialer`] resolves the name of the other process, connects, and sends an HTTP upgrade. So a link has the port, the
-//! TLS and the limits of an ordinary listener. The request says who calls, whom it wants to reach, and in which cluster.
-//! The listener checks all three ([`Hello::of`]). If the address leads to another process, for example because two
-//! containers have swapped their addresses, the handshake fails. The dialer tries again a moment later, and resolves the
-//! name again. After the handshake, nothing has to name the cluster or the sender any more.
+//! A [`Dialer`] resolves the name of the other process, connects, and sends an HTTP upgrade. So a link has the port,
+//! the TLS and the limits of an ordinary listener. The request identifies the caller, the target and the cluster. The
+//! listener checks all three ([`Hello::of`]). If the address leads to another process, for example because two
+//! containers have swapped their addresses, the handshake fails. The dialer then re-resolves the name and retries after
+//! a short delay. After the handshake, nothing has to name the cluster or the sender any more.
 //!
-//! From then on, both sides send frames: a length of four bytes, big-endian, and a record. Sending never waits, so a slow
+//! From then on, both sides send frames: a four-byte big-endian length and a record. Sending never blocks, so a slow
 //! process cannot hold up the others. A message either arrives, once and in order, or the link closes.
 //!
 //! A *call* is a message with a [`ReplyTo`] in it. Its reply goes straight to the caller, and so can overtake messages
-//! that wait to be received. A call has no time limit: it ends with its reply, or with its link. A transfer may
-//! therefore take as long as it needs, and only one question is left: when does a link close?
+//! that wait to be received. A call has no timeout: it ends with its reply, or with its link. A transfer may therefore
+//! take as long as it needs, and only one question is left: when does a link close?
 //!
 //! # Pings
 //!
 //! Both sides send a ping five times a second, and the other side returns it. That is our only measure of the network:
 //!
 //! - The **round trip** is the shortest of the last second. Load delays single pings, but hardly ever all of them.
-//! - Any byte that arrives is **progress**, also a part of a large frame. After half a second without one, the link is
-//!   *silent*, and callers look for another way. If that happens again and again, it is *unstable*, which operators
-//!   are told. After three seconds the link closes. TCP itself would keep trying for minutes, with growing pauses,
-//!   while a new connection works as soon as the network does.
-//! - Some networks lose large packets and carry small ones. Such a link would look healthy until a large message needs
-//!   it. So the handshake and every tenth ping are padded to **fill a packet** of 1,500 bytes. TCP delivers nothing
-//!   behind a lost packet, so the link falls silent and cannot be opened again. A leader does not depend on this, since
-//!   it also watches its commits, but frontends and the catalog have no other way to notice the fault.
+//! - Any byte that arrives is **progress**, even part of a large frame. After half a second without one, the link is
+//!   *silent*, and callers look for another route. If that happens repeatedly, the link is reported as *unstable*.
+//!   After three seconds the link closes. TCP itself would keep trying for minutes, with exponential backoff, while a
+//!   new connection works as soon as the network does.
+//! - Some networks drop large packets but deliver small ones. Such a link would look healthy until a large message
+//!   needs it. So the handshake and every tenth ping are padded to **fill a packet** of 1,500 bytes. TCP delivers
+//!   nothing behind a lost packet, so the link falls silent and cannot be opened again. A leader does not depend on
+//!   this, since it also watches its commits, but frontends and the catalog have no other way to notice the fault.
 //!
 //! # What ends with a link
 //!
-//! Whatever one side knows about the other belongs to the link: a frontend's view of a replica, the content of a cache, a
-//! snapshot that is half received. When the link closes, that knowledge is dropped, and the next link starts afresh.
-//! So no message needs a number that tells it from a late or repeated one.
+//! Whatever one side knows about the other belongs to the link: a frontend's view of a replica, the content of a cache,
+//! a partially received snapshot. When the link closes, that knowledge is dropped, and the next link starts afresh. So
+//! no sequence numbers are needed to detect late or duplicate messages.
 //!
 //! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
 //! for the lease to end (`docs/internals/leases.md`).
@@ -126,7 +127,7 @@ pub enum Frame<M> {
     Reply(u64, Bytes),
 }
 
-/// The id and the trace of the client request that has caused a message, if there is one. In HTTP, the headers
+/// The id and the trace of the client request that caused a message, if there is one. In HTTP, the headers
 /// `X-Request-Id` and `traceparent` carry the same information.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cause {
@@ -143,7 +144,7 @@ impl Cause {
         }
     }
 
-    /// Runs `work` with the id and the trace of the request that has caused the message.
+    /// Runs `work` with the id and the trace of the request that caused the message.
     // This is not an `async fn`, because the future of such a function would hold three copies of `work`.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
@@ -265,7 +266,7 @@ impl<Out, In> Drop for Link<Out, In> {
 
 impl<Out: Serialize> LinkSender<Out> {
     /// Queues a message without waiting. Either the message arrives, in order, or the link closes. `context` is the
-    /// client request that has caused the message, for logs and traces.
+    /// client request that caused the message, for logs and traces.
     pub fn send(&self, message: &Out, context: Option<&RequestContext>) {
         self.shared.send(&Frame::Message(message, Cause::of(context)));
     }
@@ -297,7 +298,7 @@ impl<Out: Serialize> LinkSender<Out> {
 }
 
 impl<Out> LinkSender<Out> {
-    /// Answers a call that has arrived over this link.
+    /// Replies to a call received over this link.
     pub fn reply<T: Serialize>(&self, to: ReplyTo<T>, reply: &T) {
         self.shared.send(&Frame::<()>::Reply(to.0, codec::encode(reply).into()));
     }
@@ -327,7 +328,7 @@ impl<Out> LinkSender<Out> {
         self.shared.pulse.lock().is_unstable(Instant::now())
     }
 
-    /// The last time at which a frame had arrived only in part. A recent time means that a large message is on its way.
+    /// The last time at which a frame had arrived only in part. A recent time means that a large message is in flight.
     pub fn partly_received_at(&self) -> Option<Instant> {
         self.shared.pulse.lock().partly_received_at
     }
@@ -445,7 +446,7 @@ impl LinkCore {
                     received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
             }
-            // The buffer still holds the beginning of a frame, so a large message is on its way.
+            // The buffer still holds the beginning of a frame, so a large message is in flight.
             if !buffer.is_empty() {
                 self.pulse.lock().partly_received_at = Some(now);
             }

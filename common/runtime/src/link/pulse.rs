@@ -1,4 +1,4 @@
-//! What a link learns from its pings. Without I/O.
+//! Tracks a link's liveness and round-trip time from its pings. Does no I/O.
 
 use std::{
     collections::VecDeque,
@@ -16,7 +16,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The round trip is the shortest of this many recent samples, so that a busy moment does not look like distance.
 const ROUND_TRIP_SAMPLES: usize = 6;
 
-/// The signs of life on one link: when bytes last arrived, and how long the recent pings took.
+/// The liveness of one link: when bytes last arrived, and how long the recent pings took.
 #[derive(Debug)]
 pub(super) struct Pulse {
     heard_at: Instant,

@@ -175,7 +175,7 @@ impl Replicas {
         }
     }
 
-    /// Asks every replica for its status, from the highest id down. Replicas also report changes unasked.
+    /// Asks every replica for its status, from the highest id down. Replicas also push changes.
     async fn check_health(&self) -> Infallible {
         let mut ticks = ticks(self.check_every);
         let mut was_unreachable = Vec::new();

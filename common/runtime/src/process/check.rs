@@ -32,7 +32,7 @@ pub fn check(identity: Identity, config: &ClusterConfig, listeners: &[(&str, Add
     stdout().write_all(lines.as_bytes()).context("cannot write to standard output")
 }
 
-/// Formats the name and address of a listener for other programs to read, such as `public 127.0.0.1:8080`.
+/// Formats the name and address of a listener in machine-readable form, such as `public 127.0.0.1:8080`.
 pub fn listener_line(name: &str, address: &Address) -> String {
     format!("{name} {address}\n")
 }

@@ -1,11 +1,11 @@
-//! Runs expensive work on other threads, such as a response with all stocks. The runtime's threads must
-//! answer heartbeats and renew leases in time.
+//! Runs expensive work on other threads, such as a response with all stocks. The runtime's threads must respond to
+//! heartbeats and renew leases in time.
 
 use std::{future, panic::resume_unwind};
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
-/// How many offloaded tasks run at the same time. Each one needs a core, and memory for a copy of its data.
+/// How many offloaded tasks run at the same time. Each one needs a CPU, and memory for a copy of its data.
 const OFFLOADED_MAX: usize = 2;
 
 static SLOTS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);

@@ -1,7 +1,7 @@
-//! Writes results to standard output.
+//! Writes results to stdout.
 //!
 //! It is not an error if the reader closes the pipe (`bazaar orders | head`). Other errors, such as a full disk, are
-//! reported by [`finish`] at the end of the program.
+//! reported by [`finish`] on exit.
 
 use std::{
     fmt::Display,
@@ -16,16 +16,16 @@ use clap::Parser;
 
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
-/// Writes one line to standard output, and returns whether that has worked. A command that prints without end must stop
-/// when it gets `false`.
+/// Writes one line to stdout, and returns whether it succeeded. A command that prints indefinitely must stop when it
+/// gets `false`.
 pub fn print_line(text: impl Display) -> bool {
     let mut stdout = io::stdout().lock();
     let written = writeln!(stdout, "{text}").and_then(|()| stdout.flush());
     written.map_err(note).is_ok()
 }
 
-/// Returns the exit code for the end of the program. If standard output could not be written, prints that error and
-/// turns a successful `code` into a failure.
+/// Returns the process exit code. If stdout could not be written, prints that error and turns a successful `code` into
+/// a failure.
 pub fn finish(code: ExitCode) -> ExitCode {
     if report_failure() && code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code }
 }
@@ -41,23 +41,23 @@ pub fn refuse(error: &clap::Error) -> ! {
     if let Err(error) = printed {
         note(error);
     }
-    // Help goes to standard output, and clap's exit code for it is 0. Exit with 1 if the help could not be written.
+    // Help goes to stdout, and clap's exit code for it is 0. Exit with 1 if the help could not be written.
     std::process::exit(if !error.use_stderr() && report_failure() { 1 } else { error.exit_code() })
 }
 
-/// Remembers the first error of standard output for [`finish`]. A closed pipe is ignored.
+/// Remembers the first error of stdout for [`finish`]. A closed pipe is ignored.
 fn note(error: io::Error) {
     if error.kind() != ErrorKind::BrokenPipe {
         let _ = FAILURE.set(error);
     }
 }
 
-/// Returns the first error that occurred while writing to standard output, unless it was a closed pipe.
+/// Returns the first error that occurred while writing to stdout, unless it was a closed pipe.
 pub fn failure() -> Option<anyhow::Error> {
     FAILURE.get().map(|error| anyhow!("cannot write to standard output: {error}"))
 }
 
-/// Prints the remembered error of standard output, and returns whether there was one.
+/// Prints the remembered error of stdout, and returns whether there was one.
 fn report_failure() -> bool {
     failure().inspect(print_error).is_some()
 }
@@ -67,7 +67,7 @@ pub fn is_dumb_terminal() -> bool {
     std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
 
-/// Prints an error with its causes on one line of standard error.
+/// Prints an error with its causes on one line of stderr.
 pub fn print_error(error: &anyhow::Error) {
     let text = format!("{error:#}");
     let line = format!("error: {}\n", text.trim().replace('\n', " "));

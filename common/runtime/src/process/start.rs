@@ -44,16 +44,16 @@ use crate::{
     },
 };
 
-/// A process whose limit of open files allows fewer connections does not start.
+/// A process whose open file limit allows fewer connections does not start.
 const CONNECTIONS_MIN: u64 = 128;
-/// How long a process waits at its end for blocking work, such as name lookups.
+/// How long a process waits on exit for blocking work, such as name lookups.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
-/// How often the samples of histograms are aggregated. The interval is short, because the work grows with the number of
-/// samples that have piled up.
+/// How often histogram samples are aggregated. The interval is short, because the work grows with the number of samples
+/// that have piled up.
 const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// The error with which a server ends when a restored cluster has replaced its own. A running process never changes its
-/// cluster, so [`main_with`] reacts by starting the program again.
+/// cluster, so [`main_with`] reacts by restarting the process.
 #[derive(Debug, thiserror::Error)]
 #[error("most replicas now belong to the restored cluster {successor}")]
 pub struct Replaced {
@@ -63,10 +63,10 @@ pub struct Replaced {
 /// The arguments that all processes share.
 #[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
-    /// Configuration file of the cluster.
+    /// Cluster configuration file.
     #[arg(long, env = "BAZAAR_CONFIG", default_value = "config/cluster.toml", value_name = "FILE")]
     pub config: PathBuf,
-    /// Format of the log lines on standard error.
+    /// Log format (logs go to stderr).
     #[arg(long, env = "BAZAAR_LOG_FORMAT", default_value = "text")]
     pub log_format: LogFormat,
     /// Log requests that take at least this long, in milliseconds. 0 turns it off.
@@ -75,10 +75,10 @@ pub struct CommonArgs {
     /// Send traces to this OpenTelemetry collector (OTLP over HTTP), such as http://127.0.0.1:4318.
     #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Share of requests to trace, from 0 to 1. Requests that are already part of a trace are always traced.
+    /// Fraction of requests to trace, from 0 to 1. Requests that are already part of a trace are always traced.
     #[arg(long, env = "BAZAAR_TRACE_RATIO", default_value_t = 0.01, value_name = "RATIO")]
     pub trace_ratio: f64,
-    /// Which log lines to write, such as `warn,openraft=error`.
+    /// Log filter, such as `warn,openraft=error`.
     #[arg(long, env = "BAZAAR_LOG", default_value = "info,openraft=error", value_name = "FILTER")]
     pub log: String,
     #[command(flatten)]
@@ -90,9 +90,9 @@ pub struct CommonArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -116,8 +116,7 @@ impl CommonArgs {
         let filter = parse_log_filter(&self.log)?;
         let logs = tracing_subscriber::fmt::layer()
             .with_writer(|| &LOGS)
-            // Do not let the logger report its own errors. It would write them directly to standard error, which can
-            // block.
+            // Do not let the logger report its own errors. It would write them directly to stderr, which can block.
             .log_internal_errors(false)
             .with_ansi(
                 std::io::stderr().is_terminal()
@@ -129,7 +128,7 @@ impl CommonArgs {
             LogFormat::Text => filtered.with(logs.with_target(false)).init(),
             LogFormat::Json => filtered.with(logs.json().flatten_event(true)).init(),
         }
-        LOGS.start().context("cannot start the thread that writes the log")
+        LOGS.start().context("cannot start the logging thread")
     }
 }
 
@@ -203,8 +202,8 @@ pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) 
 /// Runs a server from start to exit: sets up logs, traces and a runtime with `threads` threads (ADR 0009), and calls
 /// `run`. SIGTERM and SIGINT cancel the token that `run` receives.
 ///
-/// If `run` fails, its error is printed on one line and the exit code is 1. After the error [`Replaced`], the program
-/// starts again instead.
+/// If `run` fails, its error is printed on one line and the exit code is 1. After the error [`Replaced`], the process
+/// restarts instead.
 pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> !
 where
     F: FnOnce(CancellationToken) -> Fut,
@@ -248,7 +247,7 @@ where
     end_process(if exit_code(result) == ExitCode::SUCCESS { 0 } else { 1 })
 }
 
-/// Converts the result of a program to its exit code, and prints the error if there is one.
+/// Converts the result of a process to its exit code, and prints the error if there is one.
 pub fn exit_code(result: Result<()>) -> ExitCode {
     output::finish(match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -272,16 +271,16 @@ fn end_process(code: i32) -> ! {
     signal_hook::low_level::exit(code)
 }
 
-/// Starts the program again with the same arguments and process id, from any thread. Returns only if that fails.
+/// Re-executes the binary with the same arguments and process id, from any thread. Returns only if that fails.
 pub fn restart_now() -> std::io::Error {
     LOGS.flush();
     let mut arguments = std::env::args_os();
-    // Run the program under the name with which it was started. `current_exe` would name a deleted file after an
+    // Run the binary under the name with which it was started. `current_exe` would name a deleted file after an
     // upgrade.
     Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
 }
 
-/// Aggregates the samples of histograms, which would otherwise fill the memory until the next `GET /metrics`.
+/// Aggregates histogram samples, which would otherwise fill the memory until the next `GET /metrics`.
 ///
 /// This also keeps one thread for blocking work alive. If the system refuses to create a thread and tokio has no such
 /// thread at all, tokio panics. If it has one, the work just waits for that thread.
@@ -296,10 +295,10 @@ async fn upkeep_metrics() {
 
 /// Installs the handlers with which SIGTERM and SIGINT cancel `shutdown`.
 fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot install the handler for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the handler for SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     // SIGHUP reloads files (see `reload`). The handler stays installed, so that SIGHUP never ends the process.
-    drop(signal(SignalKind::hangup()).context("cannot install the handler for SIGHUP")?);
+    drop(signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?);
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -1,4 +1,4 @@
-//! Notices machines that disagree about what must be equal everywhere: tokens, ca_certificates and some settings.
+//! Detects configuration drift between machines: tokens, CA certificates and some settings.
 //!
 //! Each machine has its own copy of these files. One that was off during a change comes back with the old ones, and would
 //! for example accept a revoked token. So each process notes a hash of what it has loaded. Frontends and the catalog

@@ -19,13 +19,13 @@ pub struct SecurityArgs {
     /// Private key of the certificate.
     #[arg(long, env = "BAZAAR_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<String>,
-    /// A different certificate for the public listener.
+    /// Separate certificate for the public listener.
     #[arg(long, env = "BAZAAR_TLS_PUBLIC_CERTIFICATE", value_name = "FILE", requires = "tls_public_key")]
     pub tls_public_certificate: Option<String>,
     /// Private key of the public listener's certificate.
     #[arg(long, env = "BAZAAR_TLS_PUBLIC_KEY", value_name = "FILE", requires = "tls_public_certificate")]
     pub tls_public_key: Option<String>,
-    /// File with the tokens of clients. Requests then need a token. Needs TLS.
+    /// Client tokens file. Enables token authentication. Requires TLS.
     #[arg(long, env = "BAZAAR_TOKENS", value_name = "FILE")]
     pub tokens: Option<String>,
     /// Allow unencrypted connections from other machines.
@@ -34,7 +34,7 @@ pub struct SecurityArgs {
 }
 
 impl SecurityArgs {
-    /// Reads these settings from the environment variables alone, for programs that do not offer the flags.
+    /// Reads these settings from the environment variables alone, for callers that do not offer the flags.
     pub fn from_environment() -> Result<Self> {
         let command = Self::augment_args(Command::new("environment"));
         Ok(Self::from_arg_matches(&command.try_get_matches_from(["environment"])?)?)
@@ -56,7 +56,7 @@ impl SecurityArgs {
     }
 
     /// Merges the TLS arguments with the settings of the configuration file; the arguments win. Fails if only some of
-    /// ca, certificate and key are set.
+    /// `ca`, `certificate` and `key` are set.
     fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
         let (ca, certificate, key, public) = match in_file {
             Some(tls) => {
@@ -78,13 +78,13 @@ impl SecurityArgs {
                 Ok(Some(TlsConfig { ca, certificate, key, public_certificate, public_key }))
             }
             (None, None, None) if public_certificate.is_none() => Ok(None),
-            _ => bail!("incomplete TLS settings; set --tls-ca, --tls-certificate and --tls-key, or the section [tls]"),
+            _ => bail!("incomplete TLS settings; set --tls-ca, --tls-certificate and --tls-key, or the [tls] section"),
         }
     }
 }
 
-/// Fails if tokens are on without TLS. Only certificates tell the processes from strangers, so anyone could bypass the
-/// tokens on an internal listener.
+/// Fails if tokens are on without TLS. Only certificates authenticate the processes, so anyone could bypass the tokens
+/// on an internal listener.
 pub(crate) fn check_tokens(config: &ClusterConfig) -> Result<()> {
     if config.auth.is_some() && config.tls.is_none() {
         bail!(

@@ -1,4 +1,4 @@
-//! Writes to the ordinary log who has asked for an operator's action, and whose credentials were refused.
+//! Audit logging: records operator actions and rejected credentials in the regular log.
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
@@ -24,7 +24,7 @@ pub struct Remote {
     pub(crate) peer: Option<Peer>,
 }
 
-/// Who has sent a request to an internal listener.
+/// Who sent a request to an internal listener.
 #[derive(Debug)]
 pub struct Requester {
     remote: Remote,

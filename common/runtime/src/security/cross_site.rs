@@ -1,12 +1,12 @@
-//! Refuses the requests that a browser sends on behalf of another website.
+//! Rejects cross-site browser requests.
 //!
-//! A page from anywhere can make its visitor's browser talk to 127.0.0.1, or to the visitor's network. It has two ways:
+//! Any web page can make its visitor's browser talk to 127.0.0.1, or to the visitor's network. There are two attacks:
 //!
-//! - **Cross-site request forgery.** The page sends a `POST` to our address. It cannot read the response, but the trade
-//!   happens. Browsers add the header `Origin` to every `POST`, so we compare that with `Host`.
-//! - **DNS rebinding.** The page makes its own name resolve to our address. The browser then takes us for that site, and
-//!   lets the page read everything. But `Host` has the page's name, so we accept only names that a stranger cannot own.
-//!   With TLS, the browser makes that check itself, against our certificate.
+//! - **Cross-site request forgery (CSRF).** The page sends a `POST` to our address. It cannot read the response, but
+//!   the trade happens. Browsers add the `Origin` header to every `POST`, so we compare that with `Host`.
+//! - **DNS rebinding.** The page makes its own name resolve to our address. The browser then treats us as the same
+//!   origin and lets the page read everything. But `Host` has the page's name, so we accept only names that an attacker
+//!   cannot own. With TLS, the browser makes that check itself, against our certificate.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -47,12 +47,12 @@ impl ClusterNames {
 #[derive(Debug, Clone)]
 pub(crate) enum AllowedHosts {
     Any,
-    /// Accepts the listed names, any IP address, and any name without a dot. A stranger cannot register such a name.
+    /// Accepts the listed names, any IP address, and any name without a dot. An attacker cannot register such a name.
     LocalOr(Arc<[String]>),
 }
 
 impl AllowedHosts {
-    /// Whether the listener accepts this value of the header `Host`. A port in the value is ignored.
+    /// Whether the listener accepts this value of the `Host` header. A port in the value is ignored.
     fn contains(&self, host: &str) -> bool {
         let Self::LocalOr(known) = self else { return true };
         let name = name_in(host);
@@ -71,13 +71,13 @@ pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) ->
     // So reject cross-site requests, except when the visitor follows a link (`document`).
     let is = |name, value| headers.get(name).is_some_and(|found| found == value);
     if !is_public && is("sec-fetch-site", "cross-site") && !is("sec-fetch-dest", "document") {
-        return Err("other websites cannot use this listener");
+        return Err("cross-site requests are not allowed on this listener");
     }
     if request.method() != Method::POST || !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
     if !is_public {
-        return Err("web pages cannot use this listener; send the request without the header Origin");
+        return Err("web pages cannot use this listener; send the request without the Origin header");
     }
     if !is_same_origin(headers) {
         return Err(
@@ -100,7 +100,7 @@ pub fn is_same_origin(headers: &HeaderMap) -> bool {
     origin.trim_end_matches(default_port).eq_ignore_ascii_case(host.trim_end_matches(default_port))
 }
 
-/// Whether the header `Host` has `localhost` or a loopback address.
+/// Whether the `Host` header has `localhost` or a loopback address.
 pub fn is_for_loopback(headers: &HeaderMap) -> bool {
     let name = name_in(header_text(headers, &header::HOST).unwrap_or_default());
     name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
@@ -152,7 +152,7 @@ mod tests {
             let request =
                 Request::get("/").header("sec-fetch-site", "cross-site").header("sec-fetch-dest", destination);
             let refusal = check(&request.body(().into()).unwrap(), &AllowedHosts::Any, false).err();
-            assert_eq!(refusal, (!is_allowed).then_some("other websites cannot use this listener"));
+            assert_eq!(refusal, (!is_allowed).then_some("cross-site requests are not allowed on this listener"));
         }
     }
 

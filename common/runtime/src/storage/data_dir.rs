@@ -128,8 +128,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(PRIVATE).create(path)
 }
 
-/// Tries to take away the access of other users to a data directory. One that an operator has created may allow too
-/// much.
+/// Tries to revoke other users' access to a data directory. One that an operator has created may allow too much.
 fn restrict_permissions(path: &Path) {
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o777 & !PRIVATE != 0) {
         // This fails if the directory belongs to another user. We ignore the error, because this process may then
@@ -150,10 +149,10 @@ fn contained_replicas(path: &Path) -> String {
     let names = names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with("replica-"));
     let mut names: Vec<String> = names.collect();
     names.sort_unstable();
-    if names.is_empty() { String::new() } else { format!("; name one of the directories in it: {}", names.join(", ")) }
+    if names.is_empty() { String::new() } else { format!("; pass one of its subdirectories: {}", names.join(", ")) }
 }
 
-/// Fails if the directory `path` has no `marker` file but has other files, which then belong to some other program.
+/// Fails if the directory `path` has no `marker` file but has other files, which then belong to another application.
 fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
     let shown = path.display();
     // These files are allowed, because a first start leaves them if it is interrupted before it writes the marker.

@@ -1,7 +1,7 @@
-//! Keeps a reserve on the disk of a data directory, so that running out of space is not a crash.
+//! Reserves space on the data disk, so that a full disk does not crash the process.
 //!
-//! The reserve is a file that is allocated but never written, like CockroachDB's ballast, so other programs cannot use
-//! it up. It has no name: when the process ends, its space is free for the next start.
+//! The reserve is a file that is allocated but never written, like CockroachDB's ballast, so other processes cannot use
+//! it up. It is unlinked: when the process exits, its space is free for the next start.
 
 use std::{
     fs::{self, File},
@@ -93,14 +93,11 @@ impl Space {
     /// needed.
     fn warning(self, stored: u64) -> Option<String> {
         if self.free_inodes < PLENTY_INODES {
-            return Some(format!(
-                "only {} inodes are free on the disk; delete files of other programs",
-                self.free_inodes
-            ));
+            return Some(format!("only {} inodes are free on the disk; delete unrelated files", self.free_inodes));
         }
         let is_low = self.free < (2 * self.margin(stored) + self.reserve()).max(PLENTY_BYTES.min(self.size / 10));
         let [free, size] = [self.free, self.size].map(|bytes| bytes / 1_000_000);
-        is_low.then(|| format!("only {free} of {size} MB are free on the disk; make space or enlarge it"))
+        is_low.then(|| format!("only {free} of {size} MB are free on the disk; free up space or enlarge it"))
     }
 }
 

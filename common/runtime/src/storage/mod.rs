@@ -1,7 +1,7 @@
 //! Guards the files that a process keeps on disk. The databases themselves belong to the replicas and the catalog.
 //!
-//! - [`data_dir`] makes sure that a process uses the right directory, and uses it alone. A marker file names the kind of
-//!   process and the format of the data, and a lock keeps a second process out.
+//! - [`data_dir`] makes sure that a process uses the right directory, and has exclusive access. A marker file names the
+//!   kind of process and the format of the data, and a lock keeps a second process out.
 //! - [`disk`] keeps a reserve of space, so that a full disk stops new trades instead of crashing a replica.
 //! - [`snapshot_dir`] lists the files of a snapshot with their checksums, so that a copy can be verified.
 //!
@@ -9,7 +9,7 @@
 //! catalog's directory, for example, the replica finds the catalog's marker there, and exits with an error that names
 //! the other process.
 //!
-//! Begin with [`data_dir::DataDir::open`].
+//! Start with [`data_dir::DataDir::open`].
 
 pub mod data_dir;
 pub mod disk;

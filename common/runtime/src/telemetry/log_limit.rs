@@ -1,4 +1,4 @@
-//! Limits the log lines that an overload or a misbehaving peer can cause.
+//! Rate-limits the log lines that an overload or a misbehaving peer can cause.
 
 use std::time::{Duration, Instant};
 

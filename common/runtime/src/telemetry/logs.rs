@@ -1,8 +1,8 @@
-//! Writes log lines to standard error on a separate thread, so that a full disk, a blocked pipe or a stopped terminal does
-//! not block the process. Lines that cannot be written are dropped and counted.
+//! Writes log lines to stderr on a separate thread, so that a full disk, a blocked pipe or a stopped terminal does not
+//! block the process. Lines that cannot be written are dropped and counted.
 //!
-//! `tracing-appender` 0.2 cannot replace this module. It does not count the lines that a full disk loses. And if its queue
-//! is full at the end, it prints to standard output, so a process whose two outputs share a blocked pipe never exits.
+//! `tracing-appender` 0.2 cannot replace this module. It does not count the lines that a full disk loses. And if its
+//! queue is full at the end, it prints to stdout, so a process whose two outputs share a blocked pipe never exits.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -18,14 +18,14 @@ use crate::telemetry::metrics::DROPPED_LOG_LINES;
 
 /// How many bytes of log lines may wait to be written. Lines that do not fit are dropped.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// How long a process waits at its end until the last lines are written.
+/// How long a process waits on exit until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a retry if another process has made the shared standard error non-blocking.
+/// Pause before a retry if another process has made the shared stderr non-blocking.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) static LOGS: Logs = Logs::new();
 
-/// The queue between the threads that log and the thread that writes to standard error.
+/// The queue between the threads that log and the thread that writes to stderr.
 #[derive(Debug)]
 pub(crate) struct Logs {
     queue: Mutex<Queue>,
@@ -52,7 +52,7 @@ impl Logs {
     pub(crate) fn start(&'static self) -> io::Result<()> {
         thread::Builder::new().name("logs".into()).spawn(|| self.write_to(io::stderr()))?;
         self.queue().is_started = true;
-        // Replace the default panic hook, which writes directly to standard error and could block there.
+        // Replace the default panic hook, which writes directly to stderr and could block there.
         std::panic::set_hook(Box::new(log_panic));
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Logs {
             } else {
                 let lines = std::mem::take(&mut self.queue().dropped);
                 if lines > 0 {
-                    tracing::warn!(lines, "log lines were dropped because standard error could not be written");
+                    tracing::warn!(lines, "log lines were dropped because stderr could not be written");
                 }
             }
             queue = self.queue();
@@ -155,7 +155,7 @@ fn write_whole(out: &mut impl Write, line: &[u8]) -> usize {
     written
 }
 
-/// The panic hook: reports a panic through the log instead of directly on standard error.
+/// The panic hook: reports a panic through the log instead of directly on stderr.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");

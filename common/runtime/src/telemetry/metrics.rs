@@ -19,7 +19,7 @@ pub enum MetricKind {
 }
 
 impl MetricKind {
-    /// The type in the format of Prometheus.
+    /// The type in Prometheus format.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Counter => "counter",
@@ -226,16 +226,16 @@ metric_table! {
         BUILD_INFO: gauge_named "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
         CONNECTIONS: gauge_named "bazaar_http_connections" "Open HTTP connections on all listeners.";
         REFUSED_CONNECTIONS: counter_named "bazaar_http_refused_connections_total"
-            "Connections rejected or closed because their address has its share of a listener.";
+            "Connections rejected or closed because their address has used its share of a listener.";
         AUTH_REFUSALS: counter_named "bazaar_auth_refusals_total" ["kind"]
             "Requests rejected by the token check (unauthenticated, forbidden).";
         CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
             "When the certificate expires, in seconds since 1970.";
-        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "What needs an operator soon: disk, certificate, token, file, clock, stocks, holds, cluster, disagreement, backup. `bazaar status` has the text.";
+        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "Conditions that need attention soon: disk, certificate, token, file, clock, stocks, holds, cluster, disagreement, backup. `bazaar status` has the text.";
         SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
-            "Log lines about slow and failed requests that were suppressed by the limit per second.";
+            "Log lines about slow and failed requests that were suppressed by the rate limit.";
         DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"
-            "Log lines lost because writing to standard error failed or was too slow.";
+            "Log lines lost because writing to stderr failed or was too slow.";
         TRACE_EXPORT_FAILURES: counter_named "bazaar_trace_export_failures_total"
             "Batches of spans that could not be sent to the OpenTelemetry collector.";
     }

@@ -23,8 +23,7 @@ pub(crate) fn record_start() {
     STARTED.get_or_init(SystemTime::now);
 }
 
-/// Appends the CPU time, memory, threads, open files and start time of this process to `out`, in the format of
-/// Prometheus.
+/// Appends the CPU time, memory, threads, open files and start time of this process to `out`, in Prometheus format.
 pub(crate) fn render(out: &mut String) {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
@@ -69,7 +68,7 @@ fn line(out: &mut String, metric: &Metric, value: Option<f64>) {
     let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {}\n{name} {value}\n\n", kind.as_str());
 }
 
-/// Returns the number after `name` in the first line of `text` that begins with `name`.
+/// Returns the number after `name` in the first line of `text` that starts with `name`.
 fn number_after(text: &str, name: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()

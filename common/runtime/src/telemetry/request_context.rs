@@ -1,4 +1,4 @@
-//! The id and the trace of the request that a task serves. Calls to other processes pass them on.
+//! The id and the trace of the request that a task serves. Both propagate to other processes.
 
 use std::{convert::Infallible, future::Future};
 

@@ -16,7 +16,7 @@ pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
 const LINES_PER_SECOND_MAX: u64 = 50;
 /// A longer path is cut off in the log. The client chooses the path, and must not decide how fast the log grows.
 const PATH_BYTES_MAX: usize = 300;
-/// Failures on these paths are not logged, because probes ask them all the time and an error is a normal answer.
+/// Failures on these paths are not logged, because probes poll them constantly and an error is a normal response.
 const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
 
 static SLOW_MS: AtomicU64 = AtomicU64::new(SLOW_REQUEST_MS_DEFAULT);
@@ -32,7 +32,7 @@ pub fn is_slow(took: Duration) -> bool {
     slow > 0 && took >= Duration::from_millis(slow)
 }
 
-/// Whether the limit of lines per second allows another line.
+/// Whether the log rate limit allows another line.
 pub fn may_log() -> bool {
     static LINES: RateLimit = RateLimit::new(LINES_PER_SECOND_MAX, Duration::from_secs(1));
     let allowed = LINES.allows().is_some();
@@ -59,7 +59,7 @@ impl RequestSummary<'_> {
     }
 }
 
-/// Logs a request if it was slow or has failed with a server error, within the limit of lines per second.
+/// Logs a request if it was slow or has failed with a server error, within the log rate limit.
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());

@@ -1,8 +1,8 @@
 //! OpenTelemetry traces. They are off, at almost no cost, unless a collector is configured.
 //!
-//! The public listener of the frontend selects a sample of its requests and starts a trace for each. Other listeners only
-//! continue traces (`traceparent`). A request that carries the work of several requests continues the first trace and has
-//! links to the others.
+//! The frontend's public listener samples requests and starts a trace for each sampled one. Other listeners only
+//! continue traces (`traceparent`). A request that carries the work of several requests continues the first trace and
+//! has links to the others.
 
 use std::{
     fmt,
@@ -31,7 +31,7 @@ pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The maximum number of links to other traces in the span of a combined call.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a process waits at its end until the last spans are sent.
+/// How long a process waits on exit until the last spans are sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
@@ -205,19 +205,19 @@ impl Traces {
         match tokio::time::timeout(FLUSH_TIMEOUT, stopping).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => tracing::warn!(%error, "the last traces may be missing"),
-            _ => tracing::warn!("the last traces may be missing: the collector did not answer in time"),
+            _ => tracing::warn!("the last traces may be missing: the collector timed out"),
         }
     }
 }
 
-/// `OTEL_SERVICE_NAME`, or the name of the program.
+/// `OTEL_SERVICE_NAME`, or the binary name.
 fn process_name() -> String {
     let of_binary = || Some(std::env::current_exe().ok()?.file_name()?.to_string_lossy().into_owned());
     std::env::var("OTEL_SERVICE_NAME").ok().or_else(of_binary).unwrap_or_else(|| "bazaar".to_owned())
 }
 
-/// Runs each export on the tokio runtime. OpenTelemetry calls the exporter on a thread of its own, but the HTTP client
-/// works only on the runtime.
+/// Runs each export on the tokio runtime. OpenTelemetry calls the exporter on its own thread, but the HTTP client works
+/// only on the runtime.
 #[derive(Debug)]
 struct OnRuntime {
     exporter: Arc<OtlpExporter>,

@@ -24,7 +24,7 @@ pub enum Topic {
     Holds,
     /// Two processes disagree about the history of the cluster.
     Cluster,
-    /// Two machines have different tokens, ca_certificates or settings.
+    /// Two machines have different tokens, CA certificates or settings.
     Disagreement,
     Backup,
 }
@@ -63,7 +63,7 @@ pub fn set(topic: Topic, subject: &str, text: Option<String>) {
         }
         None => {
             let Some(text) = current.remove(&key) else { return };
-            tracing::info!("no longer true: {text}");
+            tracing::info!("resolved: {text}");
         }
     }
     let count = current.keys().filter(|(other, _)| *other == topic).count();

@@ -116,7 +116,7 @@ fn invalid_files_are_rejected() {
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
         (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scopes admin and manage act for all accounts"),
         (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
-        (entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""), "has another account"),
+        (entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""), "has a different account"),
         (short, "token a: hash: expected"),
         (
             entry("a", "x", "\"read\"", "expires = 12:00:00"),

@@ -1,7 +1,7 @@
 //! Applies baskets, requests about baskets, and returns (ADR 0019).
 //!
-//! A basket is a list of lines, each a buy or a sell, that succeed together or not at all. A *hold* is a basket that
-//! only reserves its units and prices. It can be changed until it is confirmed, is cancelled or expires.
+//! A basket is a list of lines, each a buy or a sell, that are applied atomically. A *hold* is a basket that only
+//! reserves its units and prices. It can be changed until it is confirmed, is cancelled or expires.
 //!
 //! Apply cannot roll back, so each request first tries all its lines in a [`Draft`], and writes only if all of them
 //! pass.
@@ -127,8 +127,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Basket(Box::new(basket)))
     }
 
-    /// Stores the number of lines of an unusually large basket in a row of its own. A later request can then learn the
-    /// size of the basket without reading it.
+    /// Stores the number of lines of an unusually large basket in its own row. A later request can then learn the size
+    /// of the basket without reading it.
     fn put_line_count(&mut self, basket: &Basket) {
         let lines = u16::try_from(basket.lines.len()).expect("at most BASKET_LINES_MAX");
         if lines > BASKET_LINES_USUAL {
@@ -256,7 +256,7 @@ impl<S: Store> Applier<'_, S> {
         for (index, line) in basket.lines.iter().enumerate() {
             draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
-        // A rejection is stored for ever, and each new key can cause another. So keep only the first rejected lines.
+        // A rejection is stored forever, and each new key can cause another. So keep only the first rejected lines.
         draft.rejected.truncate(BASKET_LINES_USUAL.into());
         let steps = draft.finish::<S::Error>()?;
         self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
@@ -325,7 +325,7 @@ impl<S: Store> Applier<'_, S> {
             self.put_hold(basket);
         }
         let mut changes = UnitChange::of_hold(&before, &basket.lines);
-        // Events stay for ever, so this one lists only the stocks whose held units have changed.
+        // Events stay forever, so this one lists only the stocks whose held units have changed.
         changes.retain(|change| change.held != 0);
         self.put_hold_event(EventType::HoldChanged, Some(key), basket, changes);
         self.put_row(rows::numbered(BASKET, basket.id), basket);

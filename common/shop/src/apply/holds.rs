@@ -20,7 +20,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// What a replica keeps in memory about an open hold, to find it and to end it in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// The id of the basket.
+    /// The basket id.
     pub id: u64,
     /// When the hold was made, or when its deadline was last changed.
     pub made: Timestamp,

@@ -1,30 +1,30 @@
 //! Executes log entries: turns each [`Command`] into decisions for clients and records for the store.
 //!
 //! Every replica runs this code on the same entries, and must reach the same state. Clients make that harder: one that
-//! gets no response sends its request again, so the log can contain a request twice. Apply therefore stores the outcome
-//! of each idempotency key, and executes an operation only if its key is new.
+//! gets no response retries, so the log can contain a request twice. Apply therefore stores the outcome of each
+//! idempotency key, and executes an operation only if its key is new.
 //!
 //! # How the parts work together
 //!
 //! The state has two halves. [`AppliedState`] is small enough for memory: the stocks, the open holds and some counters.
-//! What grows for ever is behind the trait [`Store`]: orders, outcomes, and the [`rows`] with baskets, positions and
-//! events. A replica implements the trait with RocksDB, and [`memory`] does so with hash maps.
+//! Data that grows without bound is behind the [`Store`] trait: orders, outcomes, and the [`rows`] with baskets,
+//! positions and events. A replica implements the trait with RocksDB, and [`memory`] does so with hash maps.
 //!
 //! An [`Applier`] executes one or more entries. It changes the state in memory directly, but never writes to the store.
-//! It collects [`Changes`], which the caller then writes in one atomic step. The applier's own reads look at these
-//! changes first, so an operation sees all operations before it.
+//! It collects [`Changes`], which the caller then writes atomically. The applier's own reads look at these changes
+//! first, so an operation sees all operations before it.
 //!
-//! This file has the keys, trades and changes of stocks. `baskets.rs` has baskets and returns, and [`holds`] tracks the
+//! This file has the keys, trades and stock changes. `baskets.rs` has baskets and returns, and [`holds`] tracks the
 //! deadlines of holds. Whether units may move at all is decided in [`crate::inventory`].
 //!
 //! # Invariants
 //!
-//! - The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
-//!   map, so all replicas store the same bytes, however the entries were batched.
-//! - A key has one outcome for ever. Rejections are stored too.
+//! - Apply is deterministic: the result depends only on the log. Nothing here reads a clock, draws a random number or
+//!   depends on hash map iteration order, so all replicas store the same bytes, however the entries were batched.
+//! - A key has one outcome forever. Rejections are stored too.
 //! - Nothing is rolled back, so an operation finishes all its checks before its first change.
 //! - Order numbers and event numbers have no gaps, and each order extends the digest over all orders.
-//! - Each change of a stock raises its version by one, and is reported in [`AppliedEntry::changed`] for the catalog.
+//! - Each change to a stock raises its version by one, and is reported in [`AppliedEntry::changed`] for the catalog.
 //!
 //! # An example
 //!
@@ -165,7 +165,7 @@ impl fmt::Debug for AppliedState {
     }
 }
 
-/// The records that applied entries have produced. The store must write all of them in one atomic step.
+/// The records that applied entries have produced. The store must write all of them atomically.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// New orders, with consecutive numbers.
@@ -266,9 +266,9 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(AppliedEntry { decisions, changed })
     }
 
-    /// Tracks where the times of events step back, for example because a new leader's clock is a little behind. The
-    /// last event before such a step gets a row, which the replica's search for events by time needs. `previous_event`
-    /// is the number of the last event before the current entry.
+    /// Tracks where event times step back, for example because a new leader's clock is a little behind. The last event
+    /// before such a step gets a row, which the replica's search for events by time needs. `previous_event` is the
+    /// number of the last event before the current entry.
     fn note_time(&mut self, previous_event: u64) {
         let now = TimePeak { millis: self.time.millis(), event: self.state.progress().events };
         if now.event == previous_event {
@@ -447,14 +447,14 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Stores a new or changed stock. Every change of a stock must pass through here, so that the store writes it and
-    /// the catalog invalidates the caches.
+    /// Stores a new or changed stock. Every stock change must pass through here, so that the store writes it and the
+    /// catalog invalidates the caches.
     fn put_stock(&mut self, stock: Stock) {
         let current = self.state.stocks.get_mut(&stock.name);
         let previous_version = current.as_ref().map_or(0, |current| current.version);
         assert_eq!(stock.version, previous_version + 1, "each change raises the version by one");
         assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
-        // At the first change of a stock in this entry, remember its old value. The catalog and the checksum need it.
+        // At a stock's first change in this entry, remember its old value. The catalog and the checksum need it.
         self.changed.entry(stock.name).or_insert_with(|| current.as_deref().copied());
         match current {
             Some(current) => *current = stock,

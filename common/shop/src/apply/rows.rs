@@ -22,7 +22,7 @@ pub const POSITION: u8 = b'p';
 /// The first byte of the rows that map an order number to the units returned so far. An order without returns has no
 /// row.
 pub const RETURNED: u8 = b'r';
-/// The first byte of the rows that mark where the times of events step back. Each maps the highest time so far, in
+/// The first byte of the rows that mark where event times step back. Each maps the highest time so far, in
 /// milliseconds, to the number of the last event before the step.
 pub const TIME_PEAK: u8 = b't';
 /// The first byte of the rows of a replica's search index, which apply does not write. Unlike all other rows, they

@@ -1,4 +1,4 @@
-//! Reads a value as its JSON text, so that no digit of a large sum gets lost in a float.
+//! Reads a value as its JSON text, so that large sums lose no precision to floating point.
 
 use std::fmt;
 
@@ -13,8 +13,8 @@ const EXACT_BELOW: f64 = 1e13;
 /// # Errors
 /// In those places, serde has already made floats of all numbers. One that may have been rounded is an error.
 pub fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    // With this name, serde_json hands over the text, as it does for a `RawValue`. The name is private to serde_json;
-    // if it changes, a test of `Total` fails. A `Value` has floats only, so its text may be rounded already.
+    // With this name, serde_json passes the text, as it does for a `RawValue`. The name is private to serde_json; if it
+    // changes, a test of `Total` fails. A `Value` has floats only, so its text may be rounded already.
     deserializer.deserialize_newtype_struct("$serde_json::private::RawValue", TextVisitor)
 }
 

@@ -3,7 +3,7 @@
 //! Each type checks its input when it is created or deserialized, so the rest of the code does not check it again. For
 //! example, every [`Quantity`] is at least 1, and a request with `"quantity": 0` fails while it is parsed.
 //!
-//! Some types have two forms: one for people in JSON, and a compact one in records. A price is `15.99` in JSON, and
+//! Some types have two forms: a readable one in JSON, and a compact one in records. A price is `15.99` in JSON, and
 //! 1599 [`Cents`] in a record. [`IdempotencyKey`] has the most rules, because all spellings of a key must name the same
 //! request, and keys of different clients must never collide.
 

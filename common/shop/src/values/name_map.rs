@@ -9,7 +9,7 @@ use super::StockName;
 
 /// A map from stock names to values, with lookups by hash and iteration in name order. Entries are never removed.
 ///
-/// A `BTreeMap` alone would be slower: names are large, so each lookup would miss the processor's cache many times.
+/// A `BTreeMap` alone would be slower: names are large, so each lookup would miss the CPU cache many times.
 #[derive(Debug, Clone)]
 pub struct NameMap<V> {
     values: HashMap<StockName, V, foldhash::fast::RandomState>,

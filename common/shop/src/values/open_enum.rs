@@ -1,14 +1,14 @@
-//! Enums to which a later server may add values: types of events, states of baskets and kinds of errors.
+//! Enums to which a newer server may add values: event types, basket states and error kinds.
 //!
-//! A client must read such a value, show it and store it again, although its program has no variant for it. The macro
-//! `open_enum` gives an enum the variant `Other` for that.
+//! A client must read such a value, show it and store it again, even if it has no variant for it. The `open_enum` macro
+//! gives an enum the variant `Other` for that.
 
 use std::{fmt, sync::OnceLock};
 
-/// The names that this process has met. An enum holds only an index into them, so it stays small and `Copy`.
+/// The names that this process has seen. An enum holds only an index into them, so it stays small and `Copy`.
 static NAMES: [OnceLock<Box<str>>; 255] = [const { OnceLock::new() }; 255];
 
-/// The name of a value that a later server has added. A process remembers 255 such names, and calls any more `other`.
+/// The name of a value that a newer server has added. A process remembers 255 such names, and calls any more `other`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OtherName(u8);
 
@@ -45,7 +45,7 @@ macro_rules! open_enum {
         #[cfg_attr(not(feature = "internal"), non_exhaustive)]
         pub enum $type {
             $($(#[$meta])* $variant,)*
-            /// A value that a later server has added.
+            /// A value that a newer server has added.
             Other($crate::values::OtherName),
         }
 

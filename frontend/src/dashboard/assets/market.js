@@ -1,4 +1,4 @@
-// The view Market. It uses only the public API, so it shows and does exactly what the client's token permits.
+// The Market view. It uses only the public API, so it shows and does exactly what the client's token permits.
 
 import { announce, call, may, sender, serverTimeMs, showResult, startOperations, submit } from "./api.js";
 import { byId, html, show } from "./dom.js";
@@ -41,7 +41,7 @@ class List {
     Object.assign(this, options);
   }
 
-  // Discards a response that is on its way, because it may be from before the user's last action.
+  // Discards an in-flight response, because it may be from before the user's last action.
   refresh(delayMs = 0) {
     this.reading?.abort();
     this.dueAt = performance.now() + delayMs;
@@ -70,7 +70,7 @@ class List {
 
   render() {
     const { id, items, error, cursors, next } = this;
-    // The advice after the semicolon is for programs. This page tries again by itself.
+    // The hint after the semicolon is for API clients. This page retries automatically.
     const problem = error && `Cannot update the ${id}: ${error.message.split(";")[0]}`;
     const note = items ? items.length === 0 && (next ? `No ${id} on this page.` : this.empty()) : "Loading …";
     show(
@@ -86,7 +86,7 @@ class List {
 const stocks = new List({
   id: "stocks",
   titles: ["Stock", "Price", "Available", ACTIONS_TITLE],
-  empty: () => (byId("search").value ? "No name begins with this text. Check upper and lower case." : "No stocks yet."),
+  empty: () => (byId("search").value ? "No name starts with this text. Names are case-sensitive." : "No stocks yet."),
   // Names are case-sensitive. If none matches, this tries the usual spellings.
   async read(get, after) {
     const text = byId("search").value.trim();
@@ -341,7 +341,7 @@ function handleClick(event) {
   if (action === "manage") askForStockChange(stocks.items.find(({ name }) => name === key));
   if (action === "change") askForHoldChange(holds.items.find(({ id }) => String(id) === key));
   if (action === "history") {
-    // The fragment of the address selects the view.
+    // The URL fragment selects the view.
     event.preventDefault();
     Object.assign(events, { name: key, items: undefined }).turnTo([]);
     Object.assign(byId("history"), { hidden: false }).scrollIntoView({ block: "nearest" });

@@ -1,4 +1,4 @@
-// The entry point: signs in, switches between the views, and updates the view Cluster from server-sent events.
+// The entry point: signs in, switches between the views, and updates the Cluster view from server-sent events.
 
 import { call, identify, may, newKey, request, sender, serverTimeMs } from "./api.js";
 import { byId, html, show } from "./dom.js";
@@ -154,7 +154,7 @@ async function showEntry(wanted) {
   wanted.term ??= term;
   wanted.isCommitted = article?.hasAttribute("data-committed");
   if (term && term !== wanted.term)
-    article.append(`This has overwritten the entry of term ${wanted.term} that you selected.`);
+    article.append(`This overwrote the entry of term ${wanted.term} that you selected.`);
   show(byId("entry"), { markup: article?.outerHTML ?? "Cannot load this entry." });
 }
 
@@ -279,7 +279,7 @@ const OPEN_TRADES_MAX = 3;
 
 let trader;
 
-// Buys and sells one unit in turn, so that the stock keeps its quantity.
+// Alternately buys and sells one unit, so that the stock keeps its quantity.
 async function toggleTrading() {
   const [control, result] = [byId("slow-trades"), byId("slow-trades-result")];
   clearInterval(trader);
@@ -307,13 +307,13 @@ async function toggleTrading() {
   }, TRADE_EVERY_MS);
 }
 
-// Sends a trade again with the same key until it has a result, or until `isWanted` returns false.
+// Retries a trade with the same key until it has a result, or until `isWanted` returns false.
 async function tradeUntilDecided(body, isWanted) {
   const headers = { "Idempotency-Key": newKey() };
   for (;;) {
     const response = await call("/orders", { body, headers });
     if (response.data || response.error.code < 500 || !isWanted()) return response;
-    byId("slow-trades-result").textContent = "no answer; trying again";
+    byId("slow-trades-result").textContent = "no response; retrying";
     await new Promise((done) => setTimeout(done, RECONNECT_AFTER_MS));
   }
 }

@@ -11,18 +11,18 @@ use crate::dashboard::{
 /// The height of a chart in SVG units. Its width is one unit per second.
 const CHART_HEIGHT: f64 = 40.0;
 
-/// Renders the section Traffic: charts of the rates, a table of latencies, and the errors.
+/// Renders the Traffic section: throughput charts, a latency table, and the errors.
 pub(super) fn traffic(view: &View) -> Markup {
     let traffic = &view.traffic;
     html! {
-        p { "The traffic of this frontend. It records the charts while a dashboard is open." }
+        p { "This frontend's traffic, recorded while a dashboard is open." }
         (chart("Trades sent to the leader per second", &traffic.samples, |sample| sample.trades))
         (chart("Lookups per second", &traffic.samples, |sample| sample.lookups))
         table {
             thead { tr { th scope="col" { "Duration, last second" } th.number scope="col" { "Median" } th.number scope="col" { "99 % within" } } }
             tbody { (durations("Trades", &traffic.trades)) (durations("Lookups", &traffic.lookups)) }
         }
-        @if let Some(share) = traffic.cached { p { "The cache answered " (format!("{:.0}", 100.0 * share)) " % of the lookups since the start." } }
+        @if let Some(share) = traffic.cached { p { "The cache served " (format!("{:.0}", 100.0 * share)) " % of lookups since startup." } }
         @if !traffic.errors.is_empty() {
             h3 { "Errors since the start" }
             ul.errors { @for (kind, count) in &traffic.errors { li { code { (kind) } " " (grouped(*count)) } } }

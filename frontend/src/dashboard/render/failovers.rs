@@ -1,7 +1,7 @@
 //! The failovers and catch-ups, each as a replay: a list of steps, with a picture of the processes for each step.
 //!
-//! The page's script only chooses which of these pictures is shown. A picture has nothing but what the steps so far have
-//! said, so a process that has recorded nothing appears without a state.
+//! The page's script only chooses which of these pictures is shown. A picture reflects only the steps so far, so a
+//! process that has recorded nothing appears without a state.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ pub(super) fn list(view: &View) -> Markup {
     let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
     let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
     let caveat = absent.next().map(|replica| {
-        html! { p.note { "Replica " (replica.id) " does not answer, so what it has recorded may be missing here." } }
+        html! { p.note { "Replica " (replica.id) " does not respond, so its events may be missing here." } }
     });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let mut stories: Vec<Story> = view.failovers.iter().map(|observed| failover_story(observed, &replicas)).collect();
@@ -187,7 +187,7 @@ fn before(failover: &Failover, outage: Option<&ObservedOutage>, replicas: &[Repl
 fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     let replica = step.replica;
     draw(picture, step, failover.leader, failover.term);
-    // A leader that is cut off or hands over has recorded that, and so has kept running.
+    // A leader that is cut off or transfers leadership has recorded that, and so has kept running.
     let is_gone = failover.time_of(|action| matches!(action, Action::Isolated | Action::Transferred { .. })).is_none();
     // The old leader is gone, but nobody has recorded how.
     let forget_old_leader = |picture: &mut Picture| {
@@ -202,7 +202,7 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
         }
         Action::QuorumLost if step.at <= failover.elected => forget_old_leader(picture),
         Action::Stood { term } => {
-            // Only an answer proves that a request has arrived.
+            // Only a response proves that a request has arrived.
             for answer in &failover.steps {
                 if let Action::Voted { candidate, term: asked } | Action::Refused { candidate, term: asked, .. } =
                     answer.action
@@ -385,7 +385,7 @@ mod tests {
         let html = shown(Vec::new());
         assert!(html.contains("No failover yet") && !html.contains("lost"), "{html}");
         let html = list(&View { replicas: fixtures::after_a_crash(), ..fixtures::view() }).into_string();
-        assert!(html.contains("Replica 3 does not answer") && !html.contains("No failover"), "{html}");
+        assert!(html.contains("Replica 3 does not respond") && !html.contains("No failover"), "{html}");
     }
 
     #[test]

@@ -44,7 +44,7 @@ struct Column {
     is_optional: bool,
 }
 
-/// Renders the section Logs: one row for each replica, with the entries around the last failover and the newest ones.
+/// Renders the Logs section: one row for each replica, with the entries around the last failover and the newest ones.
 pub(super) fn lanes(view: &View) -> Markup {
     let lanes = Lanes::of(&view.replicas);
     let pinned = view.failovers.first().and_then(|newest| lanes.start_of(newest.failover.term));

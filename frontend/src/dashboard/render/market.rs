@@ -1,11 +1,11 @@
-//! The fixed elements of the view Market. `assets/market.js` fills the lists.
+//! The fixed elements of the Market view. `assets/market.js` fills the lists.
 
 use bazaar_shop::limits::{HOLD_SECONDS_MAX, TRADE_QUANTITY_MAX};
 use maud::{Markup, html};
 
 use super::section;
 
-/// Renders the empty lists, forms and dialogs of the view Market. The style sheet hides elements of the class `trading`
+/// Renders the empty lists, forms and dialogs of the Market view. The style sheet hides elements of the class `trading`
 /// if the client may not trade.
 pub(super) fn view() -> Markup {
     let list = |id: &str, title| section(id, title, &html! { div id={ (id) "-list" } { } });

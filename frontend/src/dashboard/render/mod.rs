@@ -1,8 +1,8 @@
 //! Renders the dashboard as HTML.
 //!
 //! `page` builds the frame of the page once for each visitor. `parts` builds the pieces that change, at every update;
-//! each of them has a function in one of the files beside this one. These functions do no I/O and read no clock, so a
-//! piece whose data is unchanged gets the same HTML and is not sent again.
+//! each has a function in a submodule. These functions do no I/O and read no clock, so a piece whose data is unchanged
+//! gets the same HTML and is not sent again.
 //!
 //! For example, `log::lanes` renders the part `log`, which the browser puts into the element `part-log`.
 //! To add a part, list it in both `parts` and `page`.
@@ -175,7 +175,7 @@ fn experiments() -> Markup {
 /// Renders the hints for the buttons that kill and isolate processes. The result of a button replaces the second one.
 fn playground() -> Markup {
     html! {
-        p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
+        p.note #playground-hint { "For buttons that kill and isolate replicas, open the full URL that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
         p.note.local #playground-result role="status" {
             "Kill the leader to see an election, or select another process in the diagram."
         }

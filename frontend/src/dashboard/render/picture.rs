@@ -60,7 +60,7 @@ pub(super) enum Look {
     Up,
     /// The process runs, but cannot do its work at the moment.
     Waiting,
-    /// The process does not answer.
+    /// The process does not respond.
     Down,
     /// Nothing is known of the process at that moment.
     Unrecorded,

@@ -1,6 +1,6 @@
 //! Formats numbers and times.
 
-/// Formats milliseconds since 1970 as the time of day in UTC, such as `14:03:22.117`.
+/// Formats milliseconds since the Unix epoch as the time of day in UTC, such as `14:03:22.117`.
 pub(super) fn clock(unix_ms: f64) -> String {
     let ms = unix_ms.max(0.0) as u64;
     let seconds = ms / 1_000;

@@ -1,4 +1,4 @@
-//! Errors at the deadline. Every request gets exactly one answer.
+//! Errors at the deadline. Every request gets exactly one response.
 
 use proptest::prelude::*;
 

@@ -120,7 +120,7 @@ impl Harness {
         self.step(GatewayEvent::Leader(Err(ApiError::new(ErrorKind::NoQuorum, "0 of 3 replicas reachable"))));
     }
 
-    /// Answers the oldest open call. All trades are accepted and numbered from 1.
+    /// Responds to the oldest open call. All trades are accepted and numbered from 1.
     fn call_succeeds(&mut self) {
         let (call, _, request) = self.calls.remove(0);
         self.step(call_done(call, &request, Ok(())));

@@ -1,4 +1,4 @@
-//! What the handle answers when the gateway's task ends.
+//! What the handle returns when the gateway's task ends.
 
 use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{http::fair::Pool, link::replicas::Replicas, security::tls::Connector};
@@ -24,7 +24,7 @@ async fn only_a_trade_that_the_task_has_taken_before_it_stops_has_an_unknown_out
     let buy = || gateway.execute(vec![trade("k")]);
     let (traded, read, ()) = tokio::join!(buy(), gateway.query(OrderByNumber(1)), task);
 
-    let text = "this frontend stopped before the trade was answered; send it again with the same key";
+    let text = "this frontend stopped before the trade was acknowledged; retry with the same key";
     assert_eq!(traded, Err(ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown)));
     let stopping = ApiError::new(ErrorKind::NoLeader, "this frontend is stopping; try again");
     assert_eq!(read, Err(stopping.clone()));

@@ -3,9 +3,8 @@
 //! The cache belongs to one link to the catalog: it takes values only from that link, and is emptied when the link
 //! closes. This is rule R7 in `docs/internals/leases.md`.
 //!
-//! The caller must pass the catalog's messages in the order in which they arrive. If a cached stock changes while the
-//! cache has no lease, its invalidation then arrives before the next lease. So the entries can stay when a lease
-//! expires.
+//! The caller must pass the catalog's messages in arrival order. If a cached stock changes while the cache has no
+//! lease, its invalidation then arrives before the next lease. So the entries can stay when a lease expires.
 //!
 //! This is a state machine: the caller passes the time and does the I/O. An entry typically goes through these steps:
 //!

@@ -84,7 +84,7 @@ pub(crate) struct World {
     pub(crate) positions: Vec<(StockName, AccountPosition)>,
     /// The stocks that the leader remembers as changed, by log index.
     pub(crate) changes: BTreeMap<u64, Stock>,
-    /// Whether the leader's index of orders is usable.
+    /// Whether the leader's order index is usable.
     pub(crate) has_index: bool,
     /// Lets a test change the world between two reads.
     pub(crate) before_read: fn(&mut World, &Query),
@@ -96,7 +96,7 @@ pub(crate) struct World {
     pub(crate) lease_millis: u64,
     pub(crate) cacheable: bool,
     pub(crate) catalog_is_current: bool,
-    /// The leader executes this many calls with trades, but answers them with an error.
+    /// The leader executes this many calls with trades, but responds with an error.
     pub(crate) lost_answers: usize,
     /// The leader rejects all calls as `overloaded`, so their requests stay in the frontend's queue.
     pub(crate) is_overloaded: bool,
@@ -118,7 +118,7 @@ pub(crate) struct World {
     pub(crate) requests: Vec<usize>,
     /// The operations that the leader received.
     pub(crate) operations: Vec<Operation>,
-    /// The queries that the leader answered.
+    /// The queries that the leader served.
     pub(crate) queries: Vec<Query>,
     /// The request IDs that the catalog received.
     pub(crate) ids: Vec<String>,
@@ -127,7 +127,7 @@ pub(crate) struct World {
 pub(crate) struct Shared {
     world: Mutex<World>,
     pub(crate) fetches: AtomicUsize,
-    /// If set, the catalog answers lookups only when this is notified.
+    /// If set, the catalog serves lookups only when this is notified.
     pub(crate) gate: Mutex<Option<Arc<Notify>>>,
 }
 
@@ -276,7 +276,7 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
     }
 }
 
-/// A complete answer.
+/// A complete response.
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) headers: reqwest::header::HeaderMap,

@@ -1,4 +1,4 @@
-//! How the fake leader answers queries. Like the real one, it may end a page before its limit.
+//! How the fake leader responds to queries. Like the real one, it may end a page before its limit.
 
 use std::ops::Bound;
 

@@ -1,7 +1,7 @@
 //! Creates a new cluster from the data directories of stopped replicas, without changing them.
 //!
 //! A recovery does what an election would do. Every state holds only committed entries, so it starts from the newest
-//! state that can be read, and fills corrupt places from the other states. The later entries come from the newest log,
+//! readable state and fills in corrupt ranges from the other states. The later entries come from the newest log,
 //! compared by term and then by index (Raft, section 5.4.1). All of them are applied, even those that are not known to
 //! be committed: a replica learns only later that an entry was committed and acknowledged.
 
@@ -48,8 +48,8 @@ struct StoppedReplica {
     cluster_id: Option<String>,
     id: Option<RaftId>,
     log: Option<SalvagedLog>,
-    /// The corruption because of which the log may lack entries that this replica acknowledged, if any. What is left of the
-    /// log is still used. But the replica does not count towards the majority that proves that nothing is missing.
+    /// Any corruption that may have cost the log entries that this replica acknowledged. What is left of the log is
+    /// still used. But the replica does not count towards the majority that proves that nothing is missing.
     corruption: Option<String>,
 }
 
@@ -132,8 +132,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let mut skipped = unnamed_subdirectories(&named);
     let states = find_states(&sources, &mut skipped);
     let work = draft.path().join("replayed");
-    // If no state is usable, nothing is copied and the replay begins with an empty state. That works if a log still
-    // begins at index 0.
+    // If no state is usable, nothing is copied and the replay starts with an empty state. That works if a log still
+    // starts at index 0.
     copy_newest(
         &states,
         &Generations::open(&work)?.current()?,
@@ -189,7 +189,7 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     let Some((path, cluster)) = known.next() else { return Ok(None) };
     if let Some((other_path, other)) = known.find(|(_, other)| *other != cluster) {
         bail!(
-            "{} belongs to cluster {cluster}, but {} to cluster {other}; name only directories of one cluster",
+            "{} belongs to cluster {cluster}, but {} to cluster {other}; pass directories from one cluster only",
             path.display(),
             other_path.display()
         );
@@ -197,12 +197,14 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     Ok(Some(cluster))
 }
 
-/// Returns a hint for each directory `corrupt-N` inside the `named` directories that the operator has not named too. Such
-/// directories are read only on request, because they may hold wrong orders.
+/// Returns a hint for each `corrupt-N` directory inside the `named` directories that the operator has not named too.
+/// Such directories are read only on request, because they may hold wrong orders.
 fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
         named.iter().flat_map(|data| copy_directories(data)).filter(|path| path.exists() && !named.contains(path));
-    unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
+    unnamed
+        .map(|path| format!("{} holds earlier files of this replica; include it to use them", path.display()))
+        .collect()
 }
 
 /// Lists the state databases and checkpoints of all sources, each with its last entry, the newest first. Empty ones are
@@ -251,7 +253,7 @@ fn copy_newest(
             // one. A difference counts only if the older state is intact; that check is slow, so it comes last.
             if copy.digest_at(totals.orders)? != Some(totals.digest) && older.compute_totals() == Ok(totals) {
                 bail!(
-                    "{} and {} hold different orders; leave out the replica whose orders are wrong",
+                    "{} and {} hold different orders; omit the replica whose orders are wrong",
                     states[number].1.display(),
                     path.display()
                 );

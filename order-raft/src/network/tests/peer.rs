@@ -42,7 +42,7 @@ pub(super) type ReceivedFiles = BTreeMap<String, Vec<u8>>;
 pub(super) struct TestPeer {
     /// The first log index of each append, in the order in which the appends started.
     pub(super) started: watch::Sender<Vec<u64>>,
-    /// Each answer to an append takes one permit.
+    /// Each response to an append takes one permit.
     pub(super) answers: Arc<Semaphore>,
     /// Appends that start with this index are a conflict.
     pub(super) conflict_at: Option<u64>,
@@ -50,14 +50,14 @@ pub(super) struct TestPeer {
 }
 
 impl TestPeer {
-    /// Answers every append at once.
+    /// Acknowledges every append at once.
     pub(super) fn answering() -> Self {
         let peer = Self::paused();
         peer.answers.add_permits(1_000_000);
         peer
     }
 
-    /// Answers appends only when the test adds permits.
+    /// Acknowledges appends only when the test adds permits.
     pub(super) fn paused() -> Self {
         Self {
             started: watch::Sender::new(Vec::new()),

@@ -45,7 +45,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     successor.answer(Answers::Heartbeats);
     cluster.write(vec![buy(1)]).await;
     // The transfer waits for the successor to store that entry. It is not polled any further, so it never times out.
-    // An attempt ends early only if the successor has answered late.
+    // An attempt ends early only if the successor responded late.
     let transfer = in_time(async {
         loop {
             let mut attempt = Box::pin(node.transfer_to(successor.id, "a test"));
@@ -130,7 +130,7 @@ async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading
         }
         traded.as_mut().poll(context)
     });
-    let text = "the leader's clock has jumped, and no other replica has told it the time; try again";
+    let text = "the leader's clock jumped, and no other replica has reported its time; try again";
     let refusal = ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied);
     assert_eq!(in_time(with_old_readings).await, Err(refusal));
     assert_eq!(node.log.bounds(), before);

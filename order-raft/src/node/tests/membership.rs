@@ -96,7 +96,7 @@ async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothi
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
     let transfer = in_time(node.transfer_to(silent.id, "a test")).await;
-    assert_eq!(transfer, failed(&format!("replica 1 at {} does not answer", silent.address)));
+    assert_eq!(transfer, failed(&format!("replica 1 at {} does not respond", silent.address)));
     let transfer = despite_late_answers(async || node.transfer_to(stuck.id, "a test").await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);

@@ -53,7 +53,7 @@ pub(crate) async fn wait_until(what: &str, holds: impl Fn() -> bool) {
     assert!(tokio::time::timeout(WAIT_MAX, waiting).await.is_ok(), "timed out waiting until {what}");
 }
 
-/// Fails the test instead of waiting for ever.
+/// Fails the test instead of waiting forever.
 pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, future).await.expect("the response arrives")
 }
@@ -72,7 +72,7 @@ pub(crate) fn order_numbers(decisions: &[Decision]) -> Vec<u64> {
     decisions.iter().map(number).collect()
 }
 
-/// Which appends a follower answers. The others wait until that changes.
+/// Which appends a follower acknowledges. The others wait until that changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answers {
     All,

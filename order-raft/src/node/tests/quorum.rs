@@ -21,9 +21,9 @@ pub(super) fn busy(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipBusy, text)
 }
 
-/// Repeats `attempt` while it fails only because a follower has answered late, as it may on a busy machine.
+/// Retries `attempt` while it fails only because a follower responded late, as it may on a busy machine.
 pub(super) async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
-    let is_late = |error: &ApiError| ["does not answer", "has not stored"].iter().any(|it| error.message.contains(it));
+    let is_late = |error: &ApiError| ["does not respond", "has not stored"].iter().any(|it| error.message.contains(it));
     in_time(async {
         loop {
             match attempt().await {
@@ -44,7 +44,7 @@ impl Cluster {
         despite_late_answers(async || self.node.change_members(change.clone()).await.map(drop)).await
     }
 
-    /// Replica 1 joins with this admin address, and begins the next term. It is heard until the result is dropped.
+    /// Replica 1 joins with this admin address, and starts the next term. It is heard until the result is dropped.
     async fn follow(&self, admin: &str) -> impl Sized + use<> {
         let node = &self.node;
         let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
@@ -78,7 +78,7 @@ async fn a_voter_is_not_removed_while_another_one_is_silent() {
     let silent = &cluster.followers[0];
     silent.answer(Answers::Nothing);
     let refused = cluster.node.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
-    let why = format!("replica 1 at {} does not answer", silent.address);
+    let why = format!("replica 1 at {} does not respond", silent.address);
     assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would work, which is not a majority; {why}"))));
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
 

@@ -158,10 +158,10 @@ impl Database {
         self.db.flush_wal(with_fsync).map_err(|error| Fault::from(&error))
     }
 
-    /// Writes all data that RocksDB holds in memory to table files, and begins a new write-ahead file. The earlier
+    /// Writes all data that RocksDB holds in memory to table files, and starts a new write-ahead file. The earlier
     /// write-ahead files are then no longer needed.
     pub(super) fn save_memory(&self) -> Result<(), Fault> {
-        // RocksDB begins a new write-ahead file only when it has something to flush. So write a harmless record to
+        // RocksDB starts a new write-ahead file only when it has something to flush. So write a harmless record to
         // `meta`, and flush that family first. In the other order, an entry could still go to the old file after the
         // entries were flushed.
         let mut changes = LogBatch::default();
@@ -226,7 +226,7 @@ impl Database {
         self.scan(start, Some(end), IteratorMode::Start)
     }
 
-    /// Iterates over the entries in `[start, end)`, with their encoded sizes. `mode` says at which end to begin.
+    /// Iterates over the entries in `[start, end)`, with their encoded sizes. `mode` says at which end to start.
     fn scan(
         &self,
         start: u64,

@@ -1,6 +1,6 @@
-//! Notices when files of the Raft log are deleted while the replica runs, for example by a job that cleans up `*.log`.
+//! Detects when Raft log files are deleted while the replica runs, for example by a job that cleans up `*.log`.
 //!
-//! Writes and syncs of a deleted file still succeed, so the replica would go on acknowledging entries that are gone
+//! Writes and syncs of a deleted file still succeed, so the replica would keep acknowledging entries that are gone
 //! after a restart. The loss can be repaired, because RocksDB also has the content of its write-ahead files in memory.
 //! The watch makes RocksDB write that content to table files.
 
@@ -48,7 +48,7 @@ impl FileWatch {
         let Some(found) = write_ahead_files(&self.path) else { return Ok(()) };
         let newest = self.needed.last().copied().unwrap_or(0);
         if !found.is_empty() && self.needed.is_subset(&found) {
-            // Nothing is missing. From now on, also watch the files that RocksDB has begun since the last check.
+            // Nothing is missing. From now on, also watch the files that RocksDB has created since the last check.
             self.needed.extend(found.range(newest..));
             return Ok(());
         }
@@ -61,8 +61,8 @@ impl FileWatch {
                 self.path.display()
             );
         }
-        // Saving has begun a new write-ahead file, and only that one is needed now. If it has been deleted as well, the
-        // next check finds no file and saves again.
+        // Saving has started a new write-ahead file, and only that one is needed now. If it has been deleted as well,
+        // the next check finds no file and saves again.
         if let Some(found) = write_ahead_files(&self.path) {
             self.needed = found.last().copied().into_iter().collect();
         }

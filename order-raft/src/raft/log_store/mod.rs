@@ -3,7 +3,7 @@
 //! A write is readable at once. A flusher thread makes many writes durable with one fsync. Votes and entries are
 //! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
 //! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone. The
-//! [parent module](super) follows an entry through these steps, and lists the invariants. Begin with `append`.
+//! [parent module](super) follows an entry through these steps, and lists the invariants. Start with `append`.
 
 mod database;
 mod file_watch;
@@ -62,7 +62,7 @@ pub struct LogOwner {
     pub id: RaftId,
 }
 
-/// Where the log begins and ends, and how far it has been purged.
+/// Where the log starts and ends, and how far it has been purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogBounds {
     /// The first entry; `None` if the log is empty.
@@ -379,7 +379,7 @@ impl LogStore {
     }
 }
 
-/// Reads where the log begins and ends. Fails if there is a gap after the last purged entry.
+/// Reads where the log starts and ends. Fails if there is a gap after the last purged entry.
 fn find_bounds(db: &Database) -> io::Result<LogBounds> {
     let purged: Option<LogId> = db.meta_record(PURGED)?;
     let start = purged.map_or(0, |id| id.index + 1);

@@ -5,8 +5,8 @@
 //! information outside the log tells them apart ("Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
 //!
 //! The mark is written after each sync of the log and before the acknowledgement. So it is never ahead of an intact
-//! log, and it is exact after a crash of the process. It is synced in the background, because a second fsync would
-//! slow down every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
+//! log, and it is exact after a process crash. It is synced in the background, because a second fsync would slow down
+//! every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
 
 use std::{
     fs::{self, File},

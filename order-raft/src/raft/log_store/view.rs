@@ -17,7 +17,7 @@ pub fn position(id: LogId) -> LogPosition {
 }
 
 /// Summarizes the log from openraft's metrics: its ends, how far it is committed and applied, and where each term
-/// begins.
+/// starts.
 pub fn log_view(metrics: &RaftMetrics) -> LogView {
     let ids = &metrics.log_id_list;
     let start = ids.purged().map_or(0, |purged| purged.index + 1);

@@ -118,7 +118,7 @@ fn if_the_index_is_far_behind_a_search_gives_up_and_the_feed_does_without_it() {
 #[test]
 fn a_search_that_has_examined_enough_continues_at_the_next_order() {
     let most = SEARCHED_ORDERS_MAX as u64;
-    // In both directions, each page begins and ends with an order that matches.
+    // In both directions, each page starts and ends with an order that matches.
     let shop = shop_with_orders(2 * most + 1, |number| number % most <= 2);
     let expected = [vec![1, 2, most], vec![most + 1, most + 2, 2 * most], vec![2 * most + 1]];
     let find = search(Some(name("B")), ann(), 100);

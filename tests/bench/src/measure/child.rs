@@ -1,4 +1,4 @@
-//! Starts child processes that end when this process ends.
+//! Starts child processes that exit with this process.
 
 use std::{ffi::OsStr, path::Path, process::Output, time::Duration};
 
@@ -46,7 +46,7 @@ pub async fn output<A: AsRef<OsStr>>(
     ended.with_context(|| format!("cannot start {name}"))
 }
 
-/// Like [`output`], but fails if the program does; returns its standard output.
+/// Like [`output`], but fails if the program does; returns its stdout.
 pub async fn succeeds<A: AsRef<OsStr>>(
     wrapper: &[String],
     program: &Path,

@@ -1,4 +1,4 @@
-//! The result of one run of a load generator.
+//! The result of one load generator run.
 
 use bazaar_cli::load::generator::Measurement;
 use serde::Serialize;

@@ -96,7 +96,7 @@ pub fn user_ids(name: &str) -> Result<(u32, u32)> {
     id("-u").zip(id("-g")).with_context(|| format!("unknown user '{name}'; its Debian package creates it"))
 }
 
-/// Searches `PATH` for a program; the error names its Debian package.
+/// Searches `PATH` for a binary; the error names its Debian package.
 pub fn find_program(name: &str, package: &str) -> Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).map(|directory| directory.join(name)).find(|path| path.is_file());

@@ -1,4 +1,4 @@
-//! Runs programs on this machine, and measures what they use.
+//! Runs local processes and measures their resource usage.
 
 pub mod child;
 pub mod load_result;

@@ -21,7 +21,7 @@ pub struct Stat {
 
 impl Stat {
     pub fn parse(text: &str) -> Result<Self> {
-        // The program's name is in parentheses and may itself contain parentheses and spaces.
+        // The process name is in parentheses and may itself contain parentheses and spaces.
         let (_, rest) = text.rsplit_once(')').context("/proc/PID/stat has no program name")?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
         let number = |index: usize| -> Result<u64> {
@@ -72,7 +72,7 @@ impl Processes {
         in_tree.map(|(_, stat)| stat.own_ticks + stat.ended_ticks).sum()
     }
 
-    /// Ticks of the kernel threads. They write the measured programs' data to disk, so they are not other load.
+    /// Ticks of the kernel threads. They write the measured processes' data to disk, so they are not other load.
     pub fn kernel_ticks(&self) -> u64 {
         self.tree_ticks(KTHREADD_PID)
     }

@@ -1,4 +1,4 @@
-//! Runs a load and records CPU time.
+//! Runs a workload and records CPU time.
 
 use anyhow::Result;
 use serde::Serialize;

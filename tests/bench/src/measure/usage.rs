@@ -40,7 +40,7 @@ pub struct Snapshot {
 /// Usage between two snapshots.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct Usage {
-    /// CPU share of other programs.
+    /// CPU share of other processes.
     pub others_percent: f64,
     /// CPU share of other guests of the host.
     pub stolen_percent: f64,

@@ -1,4 +1,4 @@
-//! Simulates a cloud for `--zones`: each server has a network disk, and an availability zone of its own.
+//! Simulates a cloud for `--zones`: each server has a network disk and its own availability zone.
 //!
 //! Clients stay next to their HTTP server, because their distance would add the same time to both systems. pgbench has
 //! no such server, and is one round trip from PostgreSQL.
@@ -15,13 +15,13 @@ use tempfile::TempDir;
 /// What is added to each round trip between servers, and to each sync.
 pub const DELAY_MS: u64 = 1;
 
-/// All programs share one set of the shim's control files, under this name.
+/// All processes share one set of the shim's control files, under this name.
 const ALL: &str = "all";
 
-/// The library that slows the syncs of a program down, and the environment variables that load it. [`enter`] sets them.
+/// The library that slows a process's fsyncs, and the environment variables that load it. [`enter`] sets them.
 static SLOW_DISKS: OnceLock<(Shim, [String; 3])> = OnceLock::new();
 
-/// Adds the delays for all programs that start from now on. Keep the returned directory until they have ended.
+/// Adds the delays for all processes that start from now on. Keep the returned directory until they have ended.
 pub fn enter() -> Result<TempDir> {
     zones::separate(Duration::from_millis(DELAY_MS))?;
     let directory = TempDir::new()?;

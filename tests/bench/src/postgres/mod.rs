@@ -1,4 +1,4 @@
-//! Runs PostgreSQL with a primary and two standbys; one standby must sync each commit.
+//! Runs PostgreSQL with a primary and two standbys; one standby must fsync each commit.
 
 pub mod pgbench;
 pub mod script;

@@ -1,10 +1,10 @@
-//! Parses the output and the logs of pgbench.
+//! Parses pgbench output and logs.
 
 use anyhow::{Context, Result, ensure};
 
 use crate::measure::load_result::LoadResult;
 
-/// Reads the rate from the output, and latencies from the transaction logs.
+/// Reads the throughput from the output, and latencies from the transaction logs.
 pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
     let mut latencies_us: Vec<u64> = Vec::new();
     for line in logs.iter().flat_map(|log| log.lines()) {

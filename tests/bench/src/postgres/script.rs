@@ -1,4 +1,4 @@
-//! The tables and the statements for each load.
+//! The tables and statements for each workload.
 
 use crate::plan::{Load, Tickets};
 

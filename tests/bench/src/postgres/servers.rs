@@ -62,7 +62,7 @@ pub struct Postgres {
     ports: Ports,
     directory: TempDir,
     programs: PathBuf,
-    /// The command that starts PostgreSQL's programs.
+    /// The command that starts PostgreSQL's binaries.
     wrapper: Vec<String>,
     load: Load,
 }
@@ -229,7 +229,7 @@ impl Drop for Postgres {
     }
 }
 
-/// The directory with the programs of the newest installed version. Debian does not add it to `PATH`.
+/// The directory with the binaries of the newest installed version. Debian does not add it to `PATH`.
 fn programs() -> Result<PathBuf> {
     let directories = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().filter_map(|entry| entry.ok());
     let with_number =

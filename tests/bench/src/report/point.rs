@@ -1,4 +1,4 @@
-//! The combined results of all repeats of a load: one row of the table.
+//! The combined results of all runs of a workload: one row of the table.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::measure::repeat::Repeat;
 
-/// A row is marked as noisy if other programs and guests used more of the machine's CPU.
+/// A row is marked as noisy if other processes and guests used more of the machine's CPU.
 pub const NOISE_PERCENT_MAX: f64 = 10.0;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -21,7 +21,7 @@ pub struct Point {
     /// The `p50` and the `p99` of the lookups alone, each as the median of the repeats.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lookups_us: BTreeMap<String, f64>,
-    /// CPU share of other programs and of other guests of the host, in the worst repeat.
+    /// CPU share of other processes and of other guests of the host, in the worst run.
     pub others_percent: f64,
     /// CPU share of everything on this machine.
     pub busy_percent: Spread,
@@ -55,12 +55,12 @@ impl Point {
         }
     }
 
-    /// The rate as a multiple of PostgreSQL's.
+    /// The throughput as a multiple of PostgreSQL's.
     pub fn ratio(&self) -> Option<f64> {
         Some(self.rate_per_s.median / self.postgres.as_ref()?.rate_per_s.median)
     }
 
-    /// The rate as a multiple of PostgreSQL's behind the HTTP server.
+    /// The throughput as a multiple of PostgreSQL's behind the HTTP server.
     pub fn ratio_over_http(&self) -> Option<f64> {
         Some(self.rate_per_s.median / self.postgres_over_http.as_ref()?.rate_per_s.median)
     }

@@ -1,11 +1,11 @@
-//! Progress messages on standard error.
+//! Progress messages on stderr.
 
 use std::io::{Write as _, stderr};
 
 use crate::report::point::Point;
 
 pub fn report(line: &str) {
-    // Continue even if standard error is closed.
+    // Continue even if stderr is closed.
     let _ = writeln!(stderr(), "{line}");
 }
 

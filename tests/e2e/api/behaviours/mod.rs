@@ -1,7 +1,7 @@
-//! The three packages behave alike, also with a later server.
+//! The three client libraries behave alike, even against a newer server.
 //!
-//! `table.txt` lists the behaviours. Each package has a probe that observes them, on a real cluster and through
-//! `stand_in.py`, a proxy that adds to every response what a later server may add.
+//! `table.txt` lists the behaviours. Each library has a probe that observes them, on a real cluster and through
+//! `stand_in.py`, a proxy that adds to every response what a newer server may add.
 
 mod probe;
 
@@ -27,7 +27,7 @@ fn compare(observed: &str) {
     assert_eq!(observed.lines().collect::<Vec<_>>(), include_str!("table.txt").lines().collect::<Vec<_>>());
 }
 
-/// Installs a package, and runs the command of its probe with the two URLs.
+/// Installs a client library and runs its probe with the two URLs.
 async fn run_probe(install: &str, probe: &str) -> Result<()> {
     let (cluster, _stand_in, later) = start().await?;
     wait_installed(shell(&cluster, "install", install)?).await?;

@@ -1,4 +1,4 @@
-//! Observes the behaviours of `table.txt` for the Rust package.
+//! Observes the behaviours of `table.txt` for the Rust client library.
 
 use std::{error::Error as _, fmt::Debug, time::Duration};
 
@@ -47,7 +47,8 @@ async fn start_of(bazaar: &Bazaar, start: Start) -> Result<u64> {
     Ok(bazaar.stream_orders(start, None).await?.next().await?.number)
 }
 
-/// The value after it was written as JSON and read again, inside a tagged enum as a program may have for its state.
+/// The value after it was written as JSON and read again, inside a tagged enum as an application may have for its
+/// state.
 fn stored<T: Serialize + DeserializeOwned>(value: &T) -> Result<T> {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "step")]

@@ -1,5 +1,5 @@
-//! Generates baskets, holds, returns and changes of rules, from several tokens and accounts, under a clock that jumps.
-//! Most numbers are small, so that operations often succeed and often meet a limit.
+//! Generates baskets, holds, returns and rule changes, from several tokens and accounts, under a clock that jumps.
+//! Most numbers are small, so that operations often succeed and often hit a limit.
 
 use arbitrary::{Result, Unstructured};
 use bazaar_reference::Model;

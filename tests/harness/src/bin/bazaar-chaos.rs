@@ -41,7 +41,7 @@ struct Arguments {
     /// Number of frontends.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: u16,
-    /// Directory with the programs to test [default: that of this program].
+    /// Directory with the binaries to test [default: that of this binary].
     #[arg(long, value_parser = |directory: &str| std::fs::canonicalize(directory))]
     programs: Option<PathBuf>,
 }

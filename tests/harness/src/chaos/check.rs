@@ -15,7 +15,7 @@ pub enum Check {
     Orders,
     /// The cluster did not recover from a fault in time.
     Recovery,
-    /// Clients of healthy parts lost more than half of their rate.
+    /// Clients of healthy parts lost more than half of their throughput.
     Speed,
     /// Trades stopped without a replica, although the status said that the cluster could lose one.
     Status,

@@ -167,7 +167,7 @@ impl Chaos {
             ensure!(file.ends_with("BAZAAR"), Check::Exits.failed(format!("{name} did not repair {}", file.display())));
             "the replica refused to start"
         };
-        // Corruption to a file that is not in use may be left, and the next fault must not add to it.
+        // Corruption in an unused file may remain, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
         Ok(format!("bit {bit} of byte {place} of {file}: {after}"))

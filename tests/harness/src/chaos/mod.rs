@@ -79,7 +79,7 @@ pub struct Chaos {
     recovery: Recovery,
     /// Requests that may arrive after their fault has ended.
     late_deliveries: LateDeliveries,
-    /// The rates before the first fault, if speed is judged.
+    /// The throughput before the first fault, if speed is judged.
     healthy_rates: Option<Rates>,
 }
 

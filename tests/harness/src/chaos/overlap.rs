@@ -20,7 +20,7 @@ pub(super) struct SecondFault {
 }
 
 impl Chaos {
-    /// Called before the first fault begins, since there may be no leader to pick during it.
+    /// Called before the first fault starts, since there may be no leader to pick during it.
     pub(super) async fn pick_second_fault(&mut self) -> Result<Option<SecondFault>> {
         if !self.rng.random_ratio(1, ONE_IN) {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Checks that the cluster recovers from each fault. Only `scripts/check/chaos` also judges how fast it does.
+//! Checks that the cluster recovers from each fault. Only `scripts/check/chaos` also checks recovery time.
 
 use std::{
     mem,
@@ -45,8 +45,8 @@ impl Chaos {
         Ok(())
     }
 
-    /// Measures the rates of the healthy cluster, and from now on fails if clients lose more than half of them, or if a
-    /// recovery takes too long. Tests do not call this, since they may share the machine with other work.
+    /// Measures the throughput of the healthy cluster, and from now on fails if clients lose more than half of it, or
+    /// if a recovery takes too long. Tests do not call this, since they may share the machine with other work.
     pub async fn judge_speed(&mut self) -> Result<()> {
         self.traffic.wait_trades_and_lookups().await?;
         self.healthy_rates = Some(self.traffic.rates().await);

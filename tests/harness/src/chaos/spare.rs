@@ -1,5 +1,5 @@
-//! Takes `bazaar status` at its word: if it has said for five seconds that the cluster can lose a replica, one is killed,
-//! and trades must go on.
+//! Takes `bazaar status` at its word: if it has said for five seconds that the cluster can lose a replica, one is
+//! killed, and trades must continue.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ impl Chaos {
         }
         let victim = Name::Replica(self.pick(&REPLICAS));
         self.cluster.kill(victim);
-        // Let the responses arrive that were under way.
+        // Let the responses arrive that were in flight.
         sleep(STATUS_EVERY).await;
         let before = self.traffic.last_order()?;
         let waiting_since = Instant::now();

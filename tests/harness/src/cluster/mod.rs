@@ -92,7 +92,7 @@ pub struct Cluster {
     token: Option<&'static str>,
     /// Preloaded into each process to inject disk and clock faults.
     shim: Option<Shim>,
-    /// The directory with the programs of another version, for processes that start from now on.
+    /// The directory with the binaries of another version, for processes that start from now on.
     pub programs: Option<PathBuf>,
 }
 
@@ -432,7 +432,7 @@ impl Cluster {
     /// Starts all processes with these environment variables and waits until they are ready.
     pub async fn launch_all_with_env(&mut self, variables: &[&str]) -> Result<()> {
         let prefix: Vec<&str> = ["env"].into_iter().chain(variables.iter().copied()).collect();
-        // The highest id asks for votes as soon as it starts. If nobody answers yet, it waits for an election timeout.
+        // The highest id asks for votes as soon as it starts. If nobody responds yet, it waits for an election timeout.
         let [voters @ .., candidate] = REPLICAS.map(Name::Replica);
         for name in self.names().filter(|name| *name != candidate) {
             self.launch_wrapped(&prefix, name, true)?;
@@ -458,12 +458,12 @@ impl Cluster {
         self.url_of(Name::Frontend(1))
     }
 
-    /// Waits until `/readyz` answers 200. Fails at once if the process exits.
+    /// Waits until `/readyz` returns 200. Fails at once if the process exits.
     pub async fn wait_ready(&mut self, name: Name) -> Result<()> {
         self.wait_probe(name, "readyz?trading=true").await
     }
 
-    /// Waits until `/livez` answers 200. Fails at once if the process exits.
+    /// Waits until `/livez` returns 200. Fails at once if the process exits.
     pub async fn wait_alive(&mut self, name: Name) -> Result<()> {
         self.wait_probe(name, "livez").await
     }

@@ -1,4 +1,4 @@
-//! Ways to disturb disks, clocks and networks.
+//! Fault injection for disks, clocks and networks.
 
 pub mod disk;
 pub mod network;

@@ -198,7 +198,7 @@ impl Network {
         for (from, receivers) in &links {
             self.route(*from, receivers, |_| shaper::ADDRESS)?;
         }
-        // Only now, so that the fault begins on all links at the same moment.
+        // Only now, so that the fault starts on all links at the same moment.
         let mut shaper = shaper.lock();
         for (from, receivers) in links {
             receivers.iter().for_each(|to| shaper.set(from.0, to.0, fault));

@@ -1,5 +1,5 @@
 //! A proxy that disturbs the connections to one listener: it resets, half-closes, replays or holds them. It forwards
-//! bytes without parsing them, so it works with every protocol. Faults of single packets belong to [`super::shaper`].
+//! bytes without parsing them, so it works with every protocol. Packet-level faults belong to [`super::shaper`].
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -24,7 +24,7 @@ const STORED_MAX: usize = 256 * 1024;
 const CHUNK_BYTES: usize = 16 * 1024;
 /// After this pause the client is assumed to have sent a complete request and to wait for the response.
 const REQUEST_END_PAUSE: Duration = Duration::from_millis(20);
-/// How long answers to requests that are delivered late are read and discarded.
+/// How long responses to requests that are delivered late are read and discarded.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit for a late delivery, from the moment at which its client was disconnected.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ pub enum ProxyFault {
     HalfClose(Duration),
     /// After this time, sends everything that the client has sent again, over a new connection.
     Replay(Duration),
-    /// After the first answer, takes what the client sends, disconnects the client, and delivers it to the server after this
-    /// time.
+    /// After the first response, takes what the client sends, disconnects the client, and delivers it to the server
+    /// after this time.
     Hold(Duration),
 }
 

@@ -1,7 +1,7 @@
-//! Puts a distance between all processes that talk over 127.0.0.1, as if each ran in an availability zone of its own.
+//! Adds latency between all processes that talk over 127.0.0.1, as if each ran in its own availability zone.
 //!
-//! A routing rule sends their packets into a TUN device, and a thread hands them back later. Unlike
-//! [`super::network`], this needs no change of addresses, so it works for any program.
+//! A routing rule sends their packets into a TUN device, and a thread reinjects them later. Unlike
+//! [`super::network`], this needs no address changes, so it works for any application.
 
 use std::{
     fs,

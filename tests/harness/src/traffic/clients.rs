@@ -29,7 +29,7 @@ const SCARCE: &str = "S5";
 const SCARCE_QUANTITY: u64 = LISTED_QUANTITY * 3 / 5;
 /// Clients per frontend that trade the scarce stock.
 const SCARCE_TRADERS: u64 = 2;
-/// Pauses between requests. They are needed because all processes share a few processor cores.
+/// Pauses between requests. They are needed because all processes share a few CPU cores.
 const TRADE_PAUSE: Duration = Duration::from_millis(4);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
 pub(super) const PAUSE: Duration = Duration::from_millis(25);

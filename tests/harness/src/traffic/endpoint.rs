@@ -21,7 +21,7 @@ use crate::{
     wait_until,
 };
 
-/// New answers that show progress. More than there are clients, since each may have sent one request before.
+/// New responses that show progress. More than there are clients, since each may have sent one request before.
 pub(super) const PROGRESS_MIN: u64 = 25;
 /// The duration of a lease.
 const LEASE: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const ERRORS_MAX: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AllowedFailures {
     None,
-    /// Answers 503 and 504; the client tries again.
+    /// 503 and 504 responses; the client retries.
     Refused,
     /// Also lost connections, because the frontend is killed or frozen.
     Lost,
@@ -136,11 +136,11 @@ pub struct Endpoint {
 
 #[derive(Debug, Default)]
 struct TradeTiming {
-    /// When the newest answer to a trade arrived.
+    /// When the newest response to a trade arrived.
     last_answer: Option<Instant>,
-    /// Longest time between two answers.
+    /// Longest time between two responses.
     longest_pause: Duration,
-    /// When the newest answered trade was first sent.
+    /// When the newest completed trade was first sent.
     newest_sent: Option<Instant>,
 }
 
@@ -240,7 +240,7 @@ impl Endpoint {
         self.shared.fail_fast(traded).await
     }
 
-    /// Records that a trade was answered now.
+    /// Records that a trade just got a response.
     pub(super) fn note_trade(&self, first_sent: Instant) {
         let mut timing = self.timing.lock();
         let now = Instant::now();

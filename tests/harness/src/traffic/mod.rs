@@ -1,4 +1,4 @@
-//! Load on a cluster: clients that trade and read all the time. At the end, `tests/oracle` checks every response.
+//! Load on a cluster: clients that trade and read continuously. At the end, `tests/oracle` checks every response.
 
 mod clients;
 mod endpoint;
@@ -33,7 +33,7 @@ use crate::{
     wait::{WAIT_MAX, wait_until},
 };
 
-/// Answers of each kind that a test needs at least; with fewer it proves nothing.
+/// The minimum number of responses of each kind that a test needs; with fewer it proves nothing.
 const ANSWERS_MIN: u64 = 20;
 /// Most tests share the machine with several other clusters.
 const SHARED_PAUSE_FACTOR: u32 = 4;
@@ -76,7 +76,8 @@ impl Traffic {
         }
     }
 
-    /// Starts a light load at every frontend. Its rates depend on the cluster's latency, and little on free processor time.
+    /// Starts a light load at every frontend. Its throughput depends on the cluster's latency, and little on free CPU
+    /// time.
     pub fn steady(cluster: &Cluster) -> Self {
         let mut traffic = Self::with_recorder(Recorder::with_client(cluster.client().clone()));
         traffic.hurry();

@@ -1,4 +1,4 @@
-//! Sends the requests of clients, and records them with their responses for the oracle.
+//! Sends client requests and records them with their responses for the oracle.
 
 use std::{
     collections::HashSet,
@@ -20,7 +20,7 @@ const PAGE_ORDERS: u64 = 500;
 /// A large prime, whose multiples are spread over all accepted orders.
 const STEP: u64 = 2_147_483_647;
 
-/// A request without a usable answer.
+/// A request without a usable response.
 #[derive(Debug)]
 pub(super) struct RequestError {
     pub(super) kind: Failure,
@@ -29,13 +29,13 @@ pub(super) struct RequestError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Answered with 503 or 504.
+    /// Got a 503 or 504.
     Refused(StatusCode),
-    /// The connection ended before the complete answer had arrived.
+    /// The connection ended before the complete response arrived.
     Lost,
-    /// Not enough stock. Every retry gets the same answer.
+    /// Not enough stock. Every retry gets the same response.
     Rejected,
-    /// Any other answer, or none within [`REQUEST_TIMEOUT`].
+    /// Any other response, or none within [`REQUEST_TIMEOUT`].
     Unexpected,
 }
 

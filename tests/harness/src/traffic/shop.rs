@@ -1,5 +1,5 @@
 //! Clients that compete for two scarce stocks with baskets, holds and returns. They share accounts, and race against
-//! themselves and against deadlines. The oracle judges their responses. It trusts the times in the log, so the clients
+//! themselves and against deadlines. The oracle checks their responses. It trusts the times in the log, so the clients
 //! themselves check that a long hold does not expire.
 
 use std::{sync::Arc, time::Duration};

@@ -1,4 +1,5 @@
-//! Measures how many trades and lookups the clients of each frontend complete. Only `scripts/check/chaos` judges rates.
+//! Measures how many trades and lookups the clients of each frontend complete. Only `scripts/check/chaos` checks
+//! throughput.
 
 use std::{
     fmt,
@@ -11,9 +12,9 @@ use tokio::time::sleep;
 use super::{Traffic, endpoint::Counter};
 use crate::Name;
 
-/// The share of their rate that clients of healthy parts must keep.
+/// The share of their throughput that clients of healthy parts must keep.
 const SHARE_MIN: f64 = 0.5;
-/// After a change of the cluster, clients must have their rate for a whole window that ends within this time.
+/// After a change of the cluster, clients must have their throughput for a whole window that ends within this time.
 pub const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// The window during a fault. It spans two periods of a flapping link, so that one good phase is not enough.
 const FAULT_WINDOW: Duration = Duration::from_secs(4);
@@ -31,10 +32,10 @@ impl Rates {
     }
 }
 
-/// The rate that has fallen most.
+/// The throughput that has fallen most.
 #[derive(Debug, Clone)]
 pub struct Speed {
-    /// Relative to the rate before; 1 if it is unchanged.
+    /// Relative to the earlier throughput; 1 if it is unchanged.
     pub share: f64,
     description: String,
 }
@@ -73,7 +74,7 @@ impl Traffic {
         Sample { at: Instant::now(), counts: counts.collect() }
     }
 
-    /// Measures the rates for a second.
+    /// Measures the throughput for a second.
     pub async fn rates(&self) -> Rates {
         let first = self.sample();
         sleep(WINDOW).await;

@@ -1,8 +1,8 @@
 //! Whatever goes wrong must have an injected fault as its cause.
 //!
 //! The service hides many of its own bugs: a replica that destroys its files repairs itself, and a client that gets an
-//! error tries again. All responses are then still right, so the oracle sees nothing. This module checks repairs and
-//! errors; `Cluster::supervise` does the same for processes that end.
+//! error retries. All responses are then still correct, so the oracle sees nothing. This module checks repairs and
+//! errors; `Cluster::supervise` does the same for processes that exit.
 
 use std::{fs, time::Duration};
 
@@ -36,7 +36,7 @@ pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
 fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
     let harm = faults.harm.borrow();
     for entry in fs::read_dir(node.data()).into_iter().flatten() {
-        // A repair moves the corrupt part into a directory, and the file with the reason last.
+        // A repair moves the corrupt part into a subdirectory, and the file with the reason last.
         let directory = entry?.path();
         let Ok(reason) = fs::read_to_string(directory.join("CORRUPT")) else { continue };
         let is_of_log = directory.join("raft").exists();

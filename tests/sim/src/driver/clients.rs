@@ -1,4 +1,4 @@
-//! Clients that send random requests, and record them for the oracle. They judge nothing themselves.
+//! Clients that send random requests and record them for the oracle. They check nothing themselves.
 
 use std::{
     cell::{Cell, Ref, RefCell},
@@ -114,7 +114,7 @@ impl<'a> Clients<'a> {
 
     /// Makes a hold for one second that no client confirms, changes or cancels. Returns its id.
     pub(super) async fn abandon_a_hold(&self) -> Result<u64> {
-        // Requests that are under way can name the basket after the last known one.
+        // Requests that are in flight can name the basket after the last known one.
         self.basket_max.set(self.last_basket.get() + 1);
         loop {
             let lines = [json!({ "name": STOCKS[0].0, "type": "buy", "quantity": 1 })];

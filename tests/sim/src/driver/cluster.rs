@@ -198,7 +198,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Draws the timing settings for one start of a process. In half of the seeds, each start has its own, as during a
-    /// rolling change. That also lets a deposed leader go on answering after its successor has begun, which the defaults
+    /// rolling change. That also lets a deposed leader keep serving after its successor has started, which the defaults
     /// prevent, and which would hide mistakes.
     fn draw_timing(&self, node: Node) -> String {
         if self.context.dice("default timing").one_in(2) {

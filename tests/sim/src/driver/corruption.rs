@@ -1,5 +1,5 @@
-//! Faults that destroy files. They stay within what the service promises to survive: a majority of the logs and one
-//! state are never harmed.
+//! Faults that destroy files. They stay within what the service is guaranteed to survive: a majority of the logs and
+//! one state are never harmed.
 
 use std::{
     fs::{self, File},

@@ -1,8 +1,8 @@
 //! Streams of random numbers.
 //!
-//! How many numbers a client draws depends on how fast the service answers. If the faults came from the same stream, any
-//! change of the programs would change them all, and a seed that has found a bug could not verify its fix. So each part
-//! of the driver, and each single fault, has a stream of its own.
+//! How many numbers a client draws depends on how fast the service responds. If the faults came from the same stream,
+//! any code change would change them all, and a seed that found a bug could not verify its fix. So each part of the
+//! driver, and each fault, has its own stream.
 
 use std::{cell::RefCell, time::Duration};
 

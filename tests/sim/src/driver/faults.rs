@@ -1,4 +1,4 @@
-//! The faults. Each one begins, lasts for a random time and ends by itself, whatever the others do.
+//! The faults. Each one starts, lasts for a random time and ends by itself, independently of the others.
 
 use std::{
     cell::{Cell, RefCell},
@@ -56,9 +56,9 @@ pub enum Fault {
     FullDisk,
     /// Syncs fail.
     FailingSync,
-    /// A file of a replica's state is corrupt or deleted.
+    /// A file of a replica's state is corrupted or deleted.
     CorruptState,
-    /// A file of a replica's log or identity is corrupt or deleted.
+    /// A file of a replica's log or identity is corrupted or deleted.
     CorruptLog,
     /// A replica's snapshots are deleted.
     LostSnapshot,
@@ -265,7 +265,7 @@ impl Injection<'_> {
         }
     }
 
-    /// A fault that one call begins and another ends.
+    /// A fault that one call starts and another ends.
     async fn between(
         &self,
         fault: Fault,

@@ -1,11 +1,13 @@
 //! The test that runs inside the simulation. A run has these phases:
 //!
 //! 1. A cluster starts, with TLS and a token. The seed chooses its size and settings, and the kinds of faults.
-//! 2. Clients trade, at first in peace or through a single failover. Then faults begin and end, several at a time.
-//! 3. The faults of one moment stay, while [`rules`] checks that trades go on if they must, and that the status is true.
+//! 2. Clients trade, at first without faults or through a single failover. Then faults start and end, several at a
+//!    time.
+//! 3. The current faults persist while [`rules`] checks that trades continue if they must, and that the status is
+//!    accurate.
 //! 4. All faults end. The cluster must become healthy, and agree with the oracle.
 //!
-//! All the while, whatever goes wrong must have an injected fault as its cause; see [`causes`].
+//! Throughout, whatever goes wrong must have an injected fault as its cause; see [`causes`].
 
 mod causes;
 mod clients;
@@ -44,13 +46,13 @@ const ROUND: Duration = Duration::from_secs(8);
 /// A time without faults, before the first one and at the end of a run.
 const PEACE: Duration = Duration::from_secs(1);
 
-/// Everything that determines a run, besides the programs themselves.
+/// Everything that determines a run, besides the binaries themselves.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Options {
     pub seed: u64,
     /// If this is empty, the seed chooses.
     pub faults: Vec<Fault>,
-    /// The directory with the four programs, as an absolute path.
+    /// The directory with the four binaries, as an absolute path.
     pub programs: PathBuf,
     /// A bug of `tests/mutants.patch`.
     pub mutant: Option<String>,
@@ -134,7 +136,7 @@ pub fn drive(options: &str) -> Result<()> {
 async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
     let context = cluster.context;
     rules::starts(cluster, clients).await?;
-    // This needs a quiet moment, so it comes before the clients begin.
+    // This needs a quiet moment, so it comes before the clients start.
     let dice = context.dice("transfer");
     if dice.one_in(4) {
         faults.arrange(Fault::SlowDisk, rules::survives_a_transfer_to_a_slow_disk(cluster, clients, &dice)).await?;

@@ -1,4 +1,4 @@
-//! What an operator does while other faults go on, with the real command `bazaar`.
+//! What an operator does while other faults continue, with the real `bazaar` CLI.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Situations with exactly one fault, in which the driver knows what the cluster should report.
+//! Scenarios with exactly one fault, in which the driver knows what the cluster should report.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! An operator sets all replicas back to copies of one moment, while the catalog and the frontends keep what they have.
-//! That loses acknowledged orders, so it happens only after the oracle has judged the run.
+//! An operator rolls all replicas back to copies from one point in time, while the catalog and the frontends keep what
+//! they have. That loses acknowledged orders, so it happens only after the oracle has checked the run.
 
 use std::{fs, path::Path, time::Duration};
 

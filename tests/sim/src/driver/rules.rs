@@ -135,7 +135,7 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     let request = cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": slow.host().0 }));
     let transfer = request.timeout(HEAL_MAX).send();
     let trades = async {
-        // Let the transfer begin first.
+        // Let the transfer start first.
         sleep(POLL_PAUSE / 4).await;
         let (began, mut traded_at) = (context.now(), context.now());
         while context.now() < began + time + TRANSFER_PAUSE_MAX {

@@ -51,7 +51,7 @@ pub(crate) struct Program {
     pub(crate) arguments: Vec<String>,
     /// As `NAME=VALUE`.
     pub(crate) variables: Vec<String>,
-    /// The file to which standard output and standard error are appended.
+    /// The file to which stdout and stderr are appended.
     pub(crate) output: PathBuf,
     /// The program may start again in its process, by an exec, only while one of these files exists.
     pub(crate) restart_reasons: Vec<PathBuf>,

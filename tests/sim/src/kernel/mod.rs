@@ -2,7 +2,7 @@
 //!
 //! It gives one process a turn at a time. The process gets its clock and the packets that have arrived, runs until all
 //! its threads wait, and reports what it has sent and when it wants to run again. Then the time jumps to the next
-//! event. Nothing runs concurrently and all choices come from one seed, so a run can be repeated exactly.
+//! event. Nothing runs concurrently and all choices come from one seed, so a run is deterministic.
 
 pub(crate) mod call;
 mod network;
@@ -69,7 +69,7 @@ pub(crate) struct Kernel {
 impl Kernel {
     /// Runs `driver` in `directory` until it exits, and then kills all processes that it has started.
     ///
-    /// `binaries` are those that the driver will start. Nothing runs unless the kernel can control all of them.
+    /// `programs` are the binaries that the driver will start. Nothing runs unless the kernel can control them all.
     pub(crate) fn run(seed: u64, directory: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
         let shim = Shim::install(directory)?.library();
         fs::write(directory.join(RUNTIME_FILE), RUNTIME)?;

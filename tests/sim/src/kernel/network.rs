@@ -1,5 +1,5 @@
-//! TCP between machines. Bytes arrive in order or not at all; a lost packet delays those behind it until it is sent
-//! again.
+//! TCP between machines. Bytes arrive in order or not at all; a lost packet delays those behind it until it is
+//! retransmitted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -111,7 +111,7 @@ impl Process {
         !self.has_started || self.restart_reasons.iter().any(|file| file.exists())
     }
 
-    /// Hands over the inbox. `seed` counts only in the first turn of a program.
+    /// Delivers the inbox. `seed` counts only in the first turn of a program.
     pub(super) fn begin_turn(&mut self, now: Nanos, machine: &Machine, buffer_bytes: i64, seed: i64) -> Result<()> {
         let Machine { sync_time, stall_max, free_bytes, .. } = *machine;
         let address = self.host.ip().to_bits().into();

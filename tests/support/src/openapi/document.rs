@@ -1,4 +1,4 @@
-//! An OpenAPI document, and the check of one answer against it.
+//! An OpenAPI document, and response validation against it.
 
 use std::collections::HashMap;
 

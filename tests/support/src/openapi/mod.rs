@@ -110,8 +110,8 @@ impl SentRequest {
         Ok(shared.map_or(Description::None, Description::Of))
     }
 
-    /// Gets a URL with the credentials of the request. Returns `None` if the connection is refused, since the process may have
-    /// been killed after it answered.
+    /// Gets a URL with the credentials of the request. Returns `None` if the connection is refused, since the process
+    /// may have been killed after it responded.
     async fn fetch(&self, url: &str) -> Result<Option<Response>> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
@@ -196,7 +196,7 @@ mod tests {
     async fn answers_of_an_exited_process_are_not_checked() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        // macOS does not answer on a port that is only bound, but refuses on a connected one.
+        // macOS does not respond on a port that is only bound, but refuses on a connected one.
         let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
         forget(socket.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! `bazaar bench`: measures how many requests per second a cluster serves, and with what latency.
+//! `bazaar bench`: measures a cluster's throughput and latency.
 //!
 //! The requests come from [`crate::load::generator`], like those behind the figures in our documentation.
 
@@ -46,10 +46,10 @@ Examples:
   bazaar bench --kind lookup --connections 256
   bazaar bench --kind batch --batch-size 1000 --connections 4 --output json
 
-Each connection sends a request when it has the response to the previous one. This measures the highest throughput. The
-exit code is 0 only if no request failed.
+Measures peak throughput in a closed loop: each connection sends its next request as soon as it gets a response. \
+The exit code is 0 only if no request failed.
 
-It trades stocks of its own. If it cannot add them, it uses the existing ones, and on a terminal asks first.";
+It trades temporary stocks. If it cannot add them, it uses the existing ones, asking first on a terminal.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]

@@ -37,14 +37,14 @@ use crate::{
     },
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
-        Report,
+        COLUMNS, Report,
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
         hint, make_directory, or_dash,
         terminal::live_line,
         verdicts::CheckReport,
-        write_file, write_json,
+        wrapped, write_file, write_json,
     },
 };
 
@@ -55,7 +55,7 @@ const DOWNTIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Victim {
-    /// The leader at that time.
+    /// The current leader.
     Leader,
     /// A random follower.
     Follower,
@@ -70,11 +70,11 @@ pub enum How {
     Kill,
     /// Pause the replica (SIGSTOP), then resume it.
     Pause,
-    /// Cut the replica off from the other replicas, then reconnect it.
+    /// Partition the replica from its peers, then reconnect it.
     Isolate,
-    /// Stop the replica in an orderly way (SIGTERM), then restart it.
+    /// Stop the replica gracefully (SIGTERM), then restart it.
     Stop,
-    /// Transfer the leadership to another replica.
+    /// Transfer leadership to another replica.
     Transfer,
 }
 
@@ -84,16 +84,16 @@ Examples:
   bazaar failover --how pause --rounds 5
   bazaar failover --victim random --rounds 20 --seed 7 --data /tmp/my-cluster
 
-The cluster must have been started with 'bazaar cluster start'. Clients look up and trade a stock of their own, without
-retries. The victim is restored in each round, and also after Ctrl-C. The exit code is 0 only if no request failed, no
-order was lost, and all copies of the data agree.
+Requires a cluster started with 'bazaar cluster start'. Clients look up and trade a temporary stock, without \
+retries. The victim is restored in each round, even after Ctrl-C. The exit code is 0 only if no request failed, no \
+order was lost and all copies of the data agree.
 
-TOTAL MS is the time without an answered trade around the election. The columns after it show its parts, in milliseconds:
-  DETECT        until a replica notices that the leader is gone, and starts an election
-  ELECT         until that replica is elected
-  FIRST COMMIT  until the new leader has committed its first log entry, and accepts trades
-  RE-ROUTE      until the frontend has found the new leader, and a trade is answered
-If the leader does not change, TOTAL MS is the longest pause during the fault, and its parts are '-'.";
+TOTAL MS is the gap between acknowledged trades around the election. The next columns break it down, in milliseconds:
+  DETECT    until a replica detects the leader failure and starts an election
+  ELECT     until that replica is elected
+  COMMIT    until the new leader commits its first log entry and accepts trades
+  RE-ROUTE  until the frontend finds the new leader and a trade is acknowledged
+If the leader does not change, TOTAL MS is the longest pause during the fault and the other four show '-'.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -104,13 +104,13 @@ pub struct FailoverArgs {
     /// How to take it out of service.
     #[arg(long, value_enum, default_value = "kill")]
     pub how: How,
-    /// Number of faults, one after the other.
+    /// Number of consecutive faults.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub rounds: u64,
-    /// Number of clients that trade at the same time.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub clients: u64,
-    /// Seed of the random choices.
+    /// Seed for random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Also write the results as JSON, and a chart of latency over time, to this directory.
@@ -130,7 +130,7 @@ struct Round {
     leader: ReplicaId,
     /// The leader during the fault. If the victim was a follower, this is normally the same replica as before.
     successor: ReplicaId,
-    /// The pause that the fault has caused, and its parts.
+    /// The pause caused by the fault, and its parts.
     #[serde(flatten)]
     gap: Gap,
     /// The steps of the election, if there was one.
@@ -172,7 +172,7 @@ impl Round {
             .cell("TOTAL MS", millis(Some(self.gap.total_ms)))
             .cell("DETECT", millis(self.gap.detect_ms))
             .cell("ELECT", millis(self.gap.elect_ms))
-            .cell("FIRST COMMIT", millis(self.gap.first_commit_ms))
+            .cell("COMMIT", millis(self.gap.first_commit_ms))
             .cell("RE-ROUTE", millis(self.gap.re_route_ms))
             .cell("TRADES", self.clients.accepted)
             .cell("ERRORS", self.failed)
@@ -228,7 +228,7 @@ impl Report for FailoverReport {
         }
         let mut checks = self.comparison.to_text(colour);
         for complaint in self.rounds.iter().flat_map(|round| &round.clients.complaints) {
-            checks += &format!("\n! {complaint}");
+            checks += &format!("\n! {}", wrapped(complaint, COLUMNS - 2).replace('\n', "\n  "));
         }
         let pause =
             format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.worst_ms);
@@ -269,7 +269,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the pause that a fault has caused, and the length of the longest pause during the `fault`. `None` if no trade
+/// Returns the pause caused by a fault, and the length of the longest pause during the `fault`. `None` if no trade
 /// was acknowledged afterwards.
 fn pauses(clients: &LoadReport, fault: RangeInclusive<UnixMs>, failover: Option<&Failover>) -> Option<(Gap, f64)> {
     let (begin, end) = clients.longest_pause(fault)?;
@@ -384,7 +384,7 @@ impl Experiment<'_> {
         Ok(self.guard.inject(victim.id, fault).await?.at)
     }
 
-    /// Returns the failover that followed the fault of `victim` at the time `since`, or `None` if the leader has stayed.
+    /// Returns the failover that followed the fault of `victim` at the time `since`, or `None` if the leader is unchanged.
     async fn failover(&self, victim: ReplicaId, since: UnixMs) -> Result<Option<Failover>> {
         // After a transfer, the victim still runs, and knows why there was an election.
         let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
@@ -418,5 +418,20 @@ mod tests {
         let (gap, longest_ms) = pauses(&clients, 100.0..=1_200.0, Some(&failover)).unwrap();
         assert_eq!((gap.total_ms, gap.detect_ms, longest_ms), (20.0, Some(10.0), 700.0));
         assert_eq!(pauses(&clients, 100.0..=1_200.0, None).unwrap().0, Gap { total_ms: 700.0, ..Gap::default() });
+
+        let round = Round {
+            victim: 3,
+            leader: 3,
+            successor: 2,
+            gap,
+            steps: Vec::new(),
+            longest_pause_ms: longest_ms,
+            down_s: (0.1, 1.2),
+            away_s: 1.1,
+            failed: 0,
+            clients,
+        };
+        let table = results_table([round.row()], false);
+        assert!(table.lines().all(|line| line.len() <= COLUMNS), "{table}");
     }
 }

@@ -1,14 +1,14 @@
 //! Commands that measure a cluster, or break it on purpose.
 //!
-//! The service promises speed, and that no crash loses an acknowledged order. These commands let users test both on
-//! their own cluster. Each command answers one question:
+//! The service is meant to be fast and to lose no acknowledged order in a crash. These commands test both on
+//! the user's cluster. Each command answers one question:
 //!
 //! | command | question |
 //! |---|---|
 //! | [`workload`] | Do many concurrent customers all get correct responses? |
 //! | [`mod@bench`] | How many requests per second does the cluster serve, and with what latency? |
 //! | [`sweep`] | How much does the frontend's cache help, as the share of trades grows? |
-//! | [`failover`] | For how long do trades pause when a replica fails, and is any order lost? |
+//! | [`failover`] | How long do trades pause when a replica fails, and is any order lost? |
 //! | [`tour`] | How does Raft work, shown step by step on this cluster? |
 //!
 //! # How the parts work together
@@ -16,20 +16,20 @@
 //! All five commands have the same outline:
 //!
 //! 1. [`stocks`] chooses the stocks to use, and may add some for this run.
-//! 2. Clients make load with [`crate::load`], which also has the statistics and the tables. Meanwhile,
-//!    `failover` and `tour` cause faults through a `FaultGuard`.
+//! 2. Clients generate load with [`crate::load`], which also has the statistics and the tables. Meanwhile,
+//!    `failover` and `tour` inject faults through a `FaultGuard`.
 //! 3. The command prints a report, and fails if the report shows a problem.
 //!
 //! # Invariants
 //!
 //! An experiment may run on a cluster that has real customers, so it must clean up after itself.
 //!
-//! - Orders are permanent. So an experiment trades stocks of its own, or stocks that the user has selected with a flag.
+//! - Orders are permanent. So an experiment trades temporary stocks, or stocks that the user has selected with a flag.
 //!   Before it trades any others, it asks on a terminal, and warns elsewhere.
-//! - An experiment removes the stocks that it has added, also after an error or Ctrl-C.
-//! - An experiment restores the replicas that it has taken out of service, also after an error or Ctrl-C.
+//! - An experiment removes the stocks that it has added, even after an error or Ctrl-C.
+//! - An experiment restores the replicas that it has taken out of service, even after an error or Ctrl-C.
 //!
-//! If a removal or a restore fails, the experiment prints the command with which the user can try again.
+//! If a removal or a restore fails, the experiment prints the command to retry it.
 //!
 //! # Example
 //!

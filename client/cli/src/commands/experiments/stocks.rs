@@ -49,7 +49,7 @@ pub struct StockArgs {
     /// Use all existing stocks, without asking. Those that restrict sellers or accounts are not traded.
     #[arg(long)]
     all_stocks: bool,
-    /// Add stocks for this run and remove them afterwards, or else fail. Needs the same access as 'bazaar stocks add'.
+    /// Use temporary stocks for this run, or fail if they cannot be added. Needs the same access as 'bazaar stocks add'.
     #[arg(long)]
     own_stocks: bool,
 }
@@ -159,7 +159,7 @@ impl StockArgs {
                 let next = if is_outage(&error) {
                     format!("see {}", hint::quoted("status"))
                 } else {
-                    "a token needs the scopes admin and trade".into()
+                    "a token needs the admin and trade scopes".into()
                 };
                 let message = format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
                 bail!(CliError::new(Exit::of(&error), message));
@@ -207,7 +207,7 @@ async fn ask(context: &Context, count: usize) -> Result<()> {
         let agrees = terminal::confirm(&format!("This command {what}. Continue?")).await?;
         ensure!(agrees, CliError::new(Exit::Usage, format!("nothing was traded; {choices}")));
     } else {
-        // A script cannot answer a question, and must be able to run this command without further flags. So only warn.
+        // A script cannot answer a prompt, and must be able to run this command without further flags. So only warn.
         print_note(&format!("warning: this command {what}; {choices}"));
     }
     Ok(())

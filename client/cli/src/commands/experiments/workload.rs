@@ -30,13 +30,13 @@ Examples:
   bazaar workload --duration-s 60 --clients 1 --pause-ms 500 --verbose
   bazaar workload --own-stocks --records acknowledged
 
-Each client looks up a random stock, and then buys or sells some of it with the given probability. At the end, the
-clients read all acknowledged orders again. 'mismatches: 0' means that every order exists and is unchanged.
+Each client looks up a random stock, then buys or sells it with the given probability. At the end, the clients read \
+back all acknowledged orders. 'mismatches: 0' means that every order exists and is unchanged.
 
-By default it trades the existing stocks. On a terminal it asks first; elsewhere it cannot ask, and starts at once.
+By default the workload trades the existing stocks. It asks for confirmation only on a terminal.
 
-Ctrl-C, SIGHUP or SIGTERM ends the workload early, but still verifies its orders. The exit code is then 130, or 0 after
-SIGTERM, if no problem was found. The keys of all trades with an unknown outcome are printed.";
+Ctrl-C, SIGHUP or SIGTERM ends the workload early, but its orders are still verified. If no problem was found, the \
+exit code is then 130, or 0 after SIGTERM. The keys of all trades with an unknown outcome are printed.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -44,22 +44,22 @@ pub struct WorkloadArgs {
     /// Total number of lookups. Each can be followed by a trade.
     #[arg(long, default_value_t = 1_000)]
     pub requests: u64,
-    /// Run for this many seconds, in place of --requests and --deadline-s.
+    /// Run for this many seconds, overriding --requests and --deadline-s.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=WAIT_S_MAX))]
     pub duration_s: Option<u64>,
     /// How long each client pauses before its next lookup, in milliseconds.
     #[arg(long, default_value_t = 0, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=PAUSE_MS_MAX))]
     pub pause_ms: u64,
-    /// Print the response to each lookup and trade, and how long it took. With --output json, to standard error.
+    /// Print the response to each lookup and trade, and its latency. With --output json, to stderr.
     #[arg(long, short)]
     pub verbose: bool,
-    /// Number of clients that run at the same time.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub clients: u64,
     /// Probability of a trade after a lookup, from 0 to 1.
     #[arg(long, default_value_t = 0.5, value_parser = parse_probability)]
     pub prob: f64,
-    /// Seed of the random choices.
+    /// Seed for random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Time limit for lookups and trades, in seconds.

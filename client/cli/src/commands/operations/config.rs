@@ -1,4 +1,4 @@
-//! `bazaar config check`: validates the configuration, by running each server's program with `--check`.
+//! `bazaar config check`: validates the configuration by running each server with `--check`.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,7 @@ enum ConfigCommand {
                             bazaar config check replica-2     check one process"
     )]
     Check {
-        /// Processes to check, such as replica-2, catalog or frontend [default: all but those of other machines].
+        /// Processes to check, such as replica-2, catalog or frontend [default: all except those on other machines].
         names: Vec<Name>,
     },
 }
@@ -91,7 +91,7 @@ fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
     let (here, elsewhere): (Vec<Name>, Vec<Name>) =
         processes(config, 1).into_iter().partition(|name| has_certificate(&name.to_string()));
     let is_one_machine = config.replicas.iter().all(|replica| replica.service.host() == config.catalog.service.host());
-    // This is the operator's machine if it has the operator's certificate, but none of a server.
+    // This is the operator's machine if it has the operator's certificate, but no server certificate.
     let is_operator = here.is_empty() && has_certificate("operator");
     // If all processes share one machine, or no certificate is found at all, a missing certificate is a mistake. Then
     // no process is skipped, so that the check reports it.

@@ -1,4 +1,4 @@
-//! `bazaar members`: lists and changes the members of the cluster.
+//! `bazaar members`: lists and changes the cluster membership.
 
 use std::time::{Duration, Instant};
 
@@ -32,9 +32,9 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica that is to be replaced may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Time between two notes about the progress.
+/// Interval between progress messages.
 const NOTE_PERIOD: Duration = Duration::from_secs(2);
-/// The command asks for a learner's promotion to voter when the learner lacks at most this many log entries. The leader
+/// The command requests a learner's promotion once it lags by at most this many log entries. The leader
 /// checks the lag too, with a higher limit.
 const LAG_ENTRIES_MAX: u64 = 500;
 
@@ -57,32 +57,32 @@ enum MembersCommand {
     /// List the members.
     #[command(after_help = "Examples:\n  bazaar members list\n  bazaar members list --output json")]
     List,
-    /// Add a new replica. It gets a vote once it has caught up.
+    /// Add a new replica. It becomes a voter once it has caught up.
     #[command(
-        after_help = "Examples:\n  bazaar members add 4\n\nFirst add the replica to the configuration, and start \
+        after_help = "Examples:\n  bazaar members add 4\n\nFirst add the replica to the configuration and start \
                             it with an empty data directory."
     )]
     Add {
-        /// Number of the replica.
+        /// Replica ID.
         id: ReplicaId,
     },
     /// Remove a replica. Stop it afterwards.
     #[command(after_help = "Examples:\n  bazaar members remove 4")]
     Remove {
-        /// Number of the replica.
+        /// Replica ID.
         id: ReplicaId,
     },
     /// Replace a member that lost its data.
     #[command(after_help = "Examples:\n  bazaar members replace 3\n\nFirst start the replica with an empty data \
                             directory. 'bazaar cluster replace' does both.")]
     Replace {
-        /// Number of the replica.
+        /// Replica ID.
         id: ReplicaId,
     },
-    /// Transfer the leadership to a replica.
+    /// Transfer leadership to a replica.
     #[command(after_help = "Examples:\n  bazaar members transfer 2")]
     Transfer {
-        /// Number of the replica.
+        /// Replica ID.
         id: ReplicaId,
     },
 }
@@ -111,7 +111,7 @@ impl Report for Members {
     }
 }
 
-/// The report of a change of the members: a sentence that says what was done, and the members afterwards.
+/// The report of a membership change: a one-sentence summary and the resulting members.
 #[derive(Debug, Serialize)]
 struct Changed {
     done: String,
@@ -128,7 +128,7 @@ impl Report for Changed {
 /// Runs a subcommand of `bazaar members`.
 pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // List the members even before a change. This fails at once if no replica answers or access is denied, whereas the
+    // List the members even before a change. This fails at once if no replica responds or access is denied, whereas the
     // change would first wait for a leader.
     let listed = cluster.list().await?;
     if !matches!(args.command, MembersCommand::List) {
@@ -139,9 +139,9 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             context.printer.print(&listed);
             return Ok(());
         }
-        // A command succeeds if its goal is already reached, so that the user can repeat it after a lost response.
+        // The commands are idempotent, so the user can retry after a lost response.
         MembersCommand::Add { id } | MembersCommand::Replace { id } if cluster.votes_with_its_data(id).await? => {
-            (format!("replica {id} already votes with its present data directory; nothing changed"), listed)
+            (format!("replica {id} already votes with its current data directory; nothing changed"), listed)
         }
         MembersCommand::Add { id } => {
             if cluster.current().await?.iter().any(|member| member.id == id && member.voter) {
@@ -185,7 +185,7 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// majority without it, and the user may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // List the members only to fail at once if no replica answers or access is denied. The next request would first
+    // List the members only to fail at once if no replica responds or access is denied. The next request would first
     // wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
@@ -222,10 +222,10 @@ impl Cluster {
         let responses = join_all(self.replicas.iter().map(Replica::members)).await;
         must_be_permitted(&responses)?;
         if let Some(members) = responses.into_iter().flatten().next() {
-            // This replica names the last leader that it knew, but no leader has answered. So show no leader.
+            // This replica names the last leader that it knew, but no leader responded. So show no leader.
             return Ok(Members { leader: None, ..members });
         }
-        bail!(CliError::new(Exit::Unavailable, format!("no replica answers; see {}", hint::quoted("status"))))
+        bail!(CliError::new(Exit::Unavailable, format!("no replica responds; see {}", hint::quoted("status"))))
     }
 
     /// Reads the members from the leader, and waits for an election if necessary. Decisions must use this list, because
@@ -234,7 +234,7 @@ impl Cluster {
         Ok(self.ask_leader(Replica::members).await?.members)
     }
 
-    /// Finds the replica that leads and is ready. If there is none, the error says why.
+    /// Finds a ready leader. If there is none, the error says why.
     async fn leader(&self) -> Result<&Replica> {
         let mut why = "there is no leader".to_owned();
         for replica in self.replicas.iter().rev() {
@@ -278,7 +278,7 @@ impl Cluster {
         }
         // The operator has usually just started it.
         let health = retrying(START_TIMEOUT, || replica.health()).await.result.map_err(|failure| {
-            let why = format!("replica {id} does not answer ({failure}); start it with an empty data directory first");
+            let why = format!("replica {id} does not respond ({failure}); start it with an empty data directory first");
             CliError::caused_by(&failure, why)
         })?;
         // If the replica is a learner, an earlier replacement was interrupted, and this one continues it.
@@ -288,7 +288,7 @@ impl Cluster {
         bail!("replica {id} still has its data; to replace it anyway, stop it and empty its data directory first")
     }
 
-    /// Adds a replica as a learner, waits until it has caught up, and gives it a vote.
+    /// Adds a replica as a learner, waits until it has caught up, and promotes it to voter.
     async fn add(&self, id: ReplicaId) -> Result<Members> {
         let (config, _) = self.configured(id)?;
         let learner = MemberChange::Add {
@@ -324,7 +324,7 @@ impl Cluster {
                     blocked_since = Some(Instant::now());
                 }
                 (Some(problem), Some(since)) if since.elapsed() > BLOCKED_TIMEOUT => {
-                    let why = format!("{problem}; solve this, then run the command again to continue");
+                    let why = format!("{problem}; fix this, then run the command again to continue");
                     bail!(CliError::new(Exit::Unavailable, why));
                 }
                 (Some(_), Some(_)) => {}
@@ -343,13 +343,13 @@ impl Cluster {
         }
     }
 
-    /// Asks the leader to make one change of the members, and returns the new members.
+    /// Asks the leader to make one membership change and returns the new members.
     async fn change(&self, change: &MemberChange) -> Result<Members> {
         self.ask_leader(async |leader| leader.change_members(change).await).await
     }
 
     /// Sends a request to the leader. It retries for up to [`CHANGE_TIMEOUT`] while there is no leader, or while
-    /// another change of the members is in progress.
+    /// another membership change is in progress.
     async fn ask_leader(&self, request: impl AsyncFn(&Replica) -> Result<Members, Failure>) -> Result<Members> {
         let began = Instant::now();
         let mut has_noted = false;
@@ -363,7 +363,7 @@ impl Cluster {
                 },
             };
             if began.elapsed() > CHANGE_TIMEOUT {
-                let message = format!("cannot change the members: {why}; see {}", hint::quoted("status"));
+                let message = format!("cannot change the membership: {why}; see {}", hint::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message));
             }
             if !has_noted && began.elapsed() > NOTE_PERIOD {
@@ -375,8 +375,8 @@ impl Cluster {
     }
 }
 
-/// Says why a learner cannot catch up, or returns `None` if nothing is known to block it. This also looks at the result
-/// of asking the learner for its `health`, because the leader does not always notice that a learner is down.
+/// Says why a learner cannot catch up, or returns `None` if nothing is known to block it. This also checks the
+/// learner's own `health`, because the leader does not always notice that a learner is down.
 fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option<String> {
     if learner.problem.is_none() && matches!(health, Err(Failure::Refused(_))) {
         return Some(format!("replica {} at {} refuses connections", learner.id, learner.service));
@@ -384,7 +384,7 @@ fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option
     learner.problem.clone()
 }
 
-/// Whether a request about the members may succeed later, for example after an election.
+/// Whether a membership request may succeed later, for example after an election.
 fn is_retryable(failure: &Failure) -> bool {
     match failure {
         Failure::Api(error) => matches!(

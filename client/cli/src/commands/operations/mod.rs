@@ -1,4 +1,4 @@
-//! The commands with which an operator sets up, inspects and repairs a cluster.
+//! Operator commands for setting up, inspecting and repairing a cluster.
 //!
 //! - **Setting up.** [`cluster`] runs everything on this machine. For several machines, [`setup`] writes the files for
 //!   each host, and [`init`] forms the cluster. [`certs`] and [`tokens`] create credentials, and [`config`] validates

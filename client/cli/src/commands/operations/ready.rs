@@ -1,4 +1,4 @@
-//! `bazaar ready`: checks whether a process is ready, or waits until it is. It is meant for health checks and scripts.
+//! `bazaar ready`: checks whether a process is ready, or waits until it is. Intended for health checks and scripts.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! `bazaar tokens`: creates tokens for the file in `[auth]` of the configuration.
+//! `bazaar tokens`: creates tokens for the token file configured in `[auth]`.
 
 use anyhow::Result;
 use bazaar_runtime::security::auth::tokens::{Permission, Tokens, date_in, hash};
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{context::Context, output::Report};
 
-/// Every token begins with this text, so that tools which scan for leaked secrets can recognize it.
+/// Every token has this prefix, so that secret scanners can recognize it.
 const PREFIX: &str = "bazaar_";
 
 const EXAMPLES: &str = "\
@@ -28,7 +28,7 @@ pub struct TokensArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokensAction {
-    /// Create a token, and print it with its entry for the token file.
+    /// Create a token and print it with its token file entry.
     #[command(after_help = EXAMPLES)]
     New(NewArgs),
 }
@@ -41,7 +41,7 @@ pub struct NewArgs {
     /// Permission: read, trade, manage (change stocks and set prices) or admin. Each includes read. Can be repeated.
     #[arg(long = "scope", required = true)]
     pub scopes: Vec<Permission>,
-    /// The only account that the token sees and trades as [default: all accounts].
+    /// Restrict the token to reading and trading as this account [default: all accounts].
     #[arg(long, value_name = "ID", value_parser = AccountId::new)]
     pub account: Option<AccountId>,
     /// Days until the token expires [default: never].
@@ -69,7 +69,7 @@ pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
 pub(super) struct Made {
     /// The secret that the client sends.
     pub(super) token: String,
-    /// The text for the tokens file of the servers. It has only a hash of the secret.
+    /// The entry for the servers' token file. It contains only a hash of the secret.
     pub(super) entry: String,
 }
 

@@ -1,4 +1,4 @@
-//! `bazaar basket`: trades several stocks in one step, or reserves them in a hold until they are paid for.
+//! `bazaar basket`: trades several stocks atomically, or reserves them in a hold until they are paid for.
 
 use std::{
     fs, io,
@@ -40,20 +40,20 @@ use crate::{
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar basket new buy GameStart 3 sell BoarCo 1        both trades happen, or neither
-  bazaar basket new buy GameStart 2 --hold-seconds 600   reserve the quantity and the price
-  bazaar basket change 2 --hold-seconds 600              give basket 2 more time
-  bazaar basket confirm 2                                buy what basket 2 has reserved";
+  bazaar basket new buy GameStart 3 sell BoarCo 1       both trades or neither
+  bazaar basket new buy GameStart 2 --hold-seconds 600  hold units and price
+  bazaar basket change 2 --hold-seconds 600             extend hold 2
+  bazaar basket confirm 2                               buy the held units";
 
 const NEW_EXAMPLES: &str = "\
 Examples:
   bazaar basket new buy GameStart 3 sell BoarCo 1
-  bazaar basket new buy GameStart 3@16                   rejected if the price is worse than 16
-  bazaar basket new buy GameStart 3=12.50                at this price; needs the scope manage
+  bazaar basket new buy GameStart 3@16      reject a price worse than 16
+  bazaar basket new buy GameStart 3=12.50   set the price (manage scope)
   bazaar basket new buy GameStart 2 --hold-seconds 600 --account ann
-  bazaar basket new --file invoice.txt --key invoice-7   safe to run again: it trades only once
+  bazaar basket new --file invoice.txt --key invoice-7   safe to retry
 
-If the command ends without a result, also after Ctrl-C, its error names the key. Run it again with that --key.";
+If the command ends without a result, even after Ctrl-C, the error includes the key. Retry with that --key.";
 
 /// `bazaar basket holds --cancel` cancels this many holds in parallel.
 const CANCELS_AT_ONCE: usize = 64;
@@ -68,13 +68,13 @@ pub struct BasketArgs {
 
 #[derive(Debug, Subcommand)]
 enum BasketCommand {
-    /// Trade or hold up to 2048 lines, all or none.
+    /// Trade or hold up to 2048 lines atomically.
     #[command(after_help = NEW_EXAMPLES)]
     New(NewArgs),
     /// Show a basket.
     #[command(after_help = "Examples:\n  bazaar basket show 5")]
     Show {
-        /// Id of the basket.
+        /// ID of the basket.
         id: u64,
     },
     /// Buy what a hold has reserved. Confirming again shows the same orders.
@@ -82,21 +82,22 @@ enum BasketCommand {
     Confirm {
         #[command(flatten)]
         args: SettleArgs,
-        /// Confirm only if the basket has this total: that of the goods that the customer has paid for.
+        /// Confirm only if the basket has this total, the value of the goods the customer paid for.
         #[arg(long, value_name = "AMOUNT", value_parser = parse_total)]
         total: Option<Total>,
     },
     /// Release what a hold has reserved.
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
     Cancel(SettleArgs),
-    /// Give a hold other lines, a new deadline, or both. Units that it keeps also keep their price.
+    /// Change a hold's lines, deadline or both. Units that stay in the hold keep their price.
     #[command(
+        override_usage = "bazaar basket change [OPTIONS] <ID> [LINE]...",
         after_help = "Examples:\n  bazaar basket change 5 buy GameStart 1\n  bazaar basket change 5 --hold-seconds 600"
     )]
     Change(ChangeArgs),
-    /// Return lines of a confirmed basket, all or none.
+    /// Return lines of a confirmed basket atomically.
     #[command(after_help = "Examples:\n  bazaar basket return 5              all that is left of basket 5\n  \
-        bazaar basket return 5 0:2 3:1      two units of its first line, and one of its fourth")]
+        bazaar basket return 5 0:2 3:1      2 units of its first line, 1 of its fourth")]
     Return(ReturnArgs),
     /// List the open holds, oldest first.
     #[command(
@@ -111,7 +112,7 @@ struct NewArgs {
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(value_name = "LINE", required_unless_present = "file", conflicts_with = "file")]
     words: Vec<String>,
-    /// Read the lines from a text file, or with '-' from standard input. Names need no quotes there.
+    /// Read the lines from a text file, or '-' for stdin. Names need no quotes there.
     #[arg(long)]
     file: Option<PathBuf>,
     /// Reserve the quantities and prices for this long, at most a week, instead of buying at once.
@@ -120,19 +121,19 @@ struct NewArgs {
     /// The account that buys and sells.
     #[arg(long, value_name = "ID")]
     account: Option<AccountId>,
-    /// Your own text for the basket and its orders, 1 to 64 printable characters.
+    /// Free-form reference for the basket and its orders, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     reference: Option<Reference>,
-    /// Idempotency key. Baskets with the same key happen once [default: a new key].
+    /// Idempotency key. Baskets with the same key are applied once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
 }
 
 #[derive(Debug, Args)]
 struct SettleArgs {
-    /// Id of the basket.
+    /// ID of the basket.
     id: u64,
-    /// Idempotency key of this request, other than that of the basket [default: a new key].
+    /// Idempotency key for this request; must differ from the basket's [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
 }
@@ -142,10 +143,10 @@ struct SettleArgs {
 struct ChangeArgs {
     #[command(flatten)]
     basket: SettleArgs,
-    /// All lines that the hold is to have, as for 'basket new'.
+    /// The complete new list of lines, as for 'basket new'.
     #[arg(value_name = "LINE", conflicts_with = "file")]
     words: Vec<String>,
-    /// Read the lines from a text file, or with '-' from standard input.
+    /// Read the lines from a text file, or '-' for stdin.
     #[arg(long)]
     file: Option<PathBuf>,
     /// The new deadline, counted from now.
@@ -157,10 +158,10 @@ struct ChangeArgs {
 struct ReturnArgs {
     #[command(flatten)]
     basket: SettleArgs,
-    /// The index of a line in the basket, from 0, and the quantity to return [default: all that is left].
+    /// Zero-based line index and the quantity to return [default: all that is left].
     #[arg(value_name = "INDEX:QUANTITY", value_parser = parse_returned)]
     lines: Vec<ReturnedLine>,
-    /// Do not add the units to the stock, for example because they are broken.
+    /// Do not restock the units, for example because they are broken.
     #[arg(long)]
     no_restock: bool,
 }
@@ -177,7 +178,7 @@ struct HoldsArgs {
     /// Show only holds of this account.
     #[arg(long, value_name = "ID")]
     account: Option<AccountId>,
-    /// Show only holds that were made with the token of this name. Needs the scope admin.
+    /// Show only holds made with the named token. Requires the admin scope.
     #[arg(long, value_name = "NAME", value_parser = KeyScope::new)]
     made_by: Option<KeyScope>,
     /// Cancel all these holds instead, for example after the token was revoked.

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// One write that a command sends: a trade, a basket, a return or a change of a stock.
+/// One write that a command sends: a trade, a basket, a return or a stock change.
 pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
     /// If the user gave the key, an earlier command may already have sent this request.
@@ -83,7 +83,7 @@ impl Change {
         self.check_printed()
     }
 
-    /// Fails if the result could not be written to standard output. The error says that the request has succeeded,
+    /// Fails if the result could not be written to stdout. The error says that the request has succeeded,
     /// because the exit code alone would suggest that nothing has happened.
     pub(crate) fn check_printed(&self) -> Result<()> {
         if output::failure().is_some() {
@@ -106,7 +106,7 @@ impl Change {
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }
         let what = match failure {
-            // The usual explanations of these failures give advice, such as trying again, which is unsafe without the
+            // The usual explanations of these failures suggest a next step, such as a retry, which is unsafe without the
             // key.
             Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => error.reason().to_owned(),
             Failure::Api(error) => format!("outcome unknown: {}", error.reason()),

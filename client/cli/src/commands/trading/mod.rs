@@ -1,9 +1,9 @@
 //! The commands for stocks, orders, baskets and accounts.
 //!
 //! [`query`], [`orders`] and [`account`] read. [`trade`] and [`basket`] write, and [`stocks`] does both. They use the
-//! frontend's public API, except that an operator's changes of stocks go to the catalog.
+//! frontend's public API, except that an operator's stock changes go to the catalog.
 //!
-//! A write can end without a response, and the user must then be able to repeat it without trading twice. So every
+//! A write can end without a response, and the user must then be able to retry it without trading twice. So every
 //! write carries an idempotency key, and the module `change` names that key whenever the outcome is unknown. For
 //! example, the user presses Ctrl-C while `bazaar buy GameStart 3` waits:
 //!
@@ -13,7 +13,7 @@
 //!
 //! The same command with that key prints the first attempt's order if there was one, and otherwise makes the trade.
 //!
-//! Begin reading at [`trade::run`].
+//! Start reading at [`trade::run`].
 
 pub mod account;
 pub mod basket;

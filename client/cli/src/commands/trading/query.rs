@@ -22,7 +22,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar query GameStart
   bazaar query GameStart -n 1000        repeat the lookup and show latencies
-  bazaar query GameStart --stale        accept an old value while the cluster has no leader
+  bazaar query GameStart --stale        accept a stale value while leaderless
   bazaar query GameStart --output json";
 
 #[derive(Debug, Args)]
@@ -30,10 +30,10 @@ Examples:
 pub struct QueryArgs {
     /// Name of the stock.
     pub name: StockName,
-    /// Number of lookups, one after the other.
+    /// Number of sequential lookups.
     #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
     pub repeat: u64,
-    /// Accept a possibly outdated value if no current one is available.
+    /// Accept a possibly stale value if no current one is available.
     #[arg(long)]
     pub stale: bool,
 }

@@ -29,12 +29,12 @@ pub fn examples(command: &str) -> String {
         "\
 Examples:
   bazaar {command} GameStart 3
-  bazaar {command} GameStart 3 --limit-price 16      rejected if the price is worse
-  bazaar {command} GameStart 3 --key my-trade-7      safe to run again: it trades only once
-  bazaar {command} GameStart 3 --account ann         counts towards the position of this account
+  bazaar {command} GameStart 3 --limit-price 16   reject a worse price
+  bazaar {command} GameStart 3 --key my-trade-7   safe to retry: trades once
+  bazaar {command} GameStart 3 --account ann      trade for this account
   bazaar {command} GameStart 1 -n 100 --output json
 
-If the command ends without the result of a trade, also after Ctrl-C, its error names the key. Run it again with that
+If the command ends without a trade's result, even after Ctrl-C, the error includes the key. Retry with that \
 --key and without -n: the trade happens at most once."
     )
 }
@@ -46,20 +46,20 @@ pub struct TradeArgs {
     /// Quantity, from 1 to 1000000000.
     #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
     pub quantity: Quantity,
-    /// Number of trades, one after the other.
+    /// Number of sequential trades.
     #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
     pub repeat: u64,
-    /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key happen once [default: a new key for
+    /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key are applied once [default: a new key for
     /// each trade].
     #[arg(long)]
     pub key: Option<IdempotencyKey>,
     /// Reject a buy at a higher price, or a sell at a lower one.
     #[arg(long, value_name = "PRICE", allow_negative_numbers = true)]
     pub limit_price: Option<Cents>,
-    /// Price per unit, in place of that of the stock. Needs a token with the scope manage.
+    /// Price per unit, overriding the stock's price. Requires a token with the manage scope.
     #[arg(long, allow_negative_numbers = true)]
     pub price: Option<Cents>,
-    /// Your own text for the order, 1 to 64 printable characters.
+    /// Free-form reference for the order, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     pub reference: Option<Reference>,
     /// The account that buys or sells. Some stocks require one.
@@ -70,22 +70,22 @@ pub struct TradeArgs {
 const RETURN_EXAMPLES: &str = "\
 Examples:
   bazaar return 7                      return all that is left of order 7
-  bazaar return 7 --no-restock         refund it, but do not sell the units again
-  bazaar return 7 1 --key refund-12    safe to run again: it returns one unit only once";
+  bazaar return 7 --no-restock         refund it without restocking
+  bazaar return 7 1 --key refund-12    safe to retry: returns one unit once";
 
 #[derive(Debug, Args)]
 #[command(after_help = RETURN_EXAMPLES)]
 pub struct ReturnArgs {
-    /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
+    /// Order number. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(allow_negative_numbers = true)]
     number: ClusterNumber,
     /// Quantity to return [default: all that has not been returned yet].
     #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
     quantity: Option<Quantity>,
-    /// Do not add the units to the stock, for example because they are broken.
+    /// Do not restock the units, for example because they are broken.
     #[arg(long)]
     no_restock: bool,
-    /// Idempotency key. Returns with the same key happen once [default: a new key].
+    /// Idempotency key. Returns with the same key are applied once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
 }
@@ -108,7 +108,7 @@ struct TradeReport {
     last: OrderView,
     /// The number of trades that made a new order.
     accepted: u64,
-    /// The number of trades that were answered with an existing order, because their key had been used before.
+    /// The number of trades that returned an existing order, because their key had been used before.
     replayed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<Repeated>,

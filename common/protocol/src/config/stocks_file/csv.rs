@@ -1,4 +1,4 @@
-//! CSV as spreadsheets and shops write it.
+//! Parses CSV exports from spreadsheets and shops.
 
 use csv::{ReaderBuilder, StringRecord};
 
@@ -6,7 +6,7 @@ use super::{FIELDS, Faults, Field, Purpose, RawStock, is_comment, quoted};
 use crate::config::ConfigError;
 
 const DELIMITERS: [u8; 4] = *b"|\t;,";
-/// The largest number of column names that an error message lists.
+/// The maximum number of column names that an error message lists.
 const COLUMNS_SHOWN_MAX: usize = 8;
 
 /// Splits a CSV file into stocks that are not validated yet, and also returns the names of the ignored columns. The
@@ -26,7 +26,7 @@ pub(super) fn entries(
     let mut rest = text.as_str();
     let mut line = 1;
     // Skip the blank lines, comments and Excel's `sep=;` before the header; the header itself shows the delimiter. A
-    // line that begins with '#' is the header if a delimiter follows (a column of row numbers), or if it names the
+    // line that starts with '#' is the header if a delimiter follows (a column of row numbers), or if it names the
     // first three fields.
     while let Some((first, others)) = rest.split_once('\n') {
         let is_blank = first.bytes().all(|byte| DELIMITERS.contains(&byte));
@@ -70,10 +70,10 @@ pub(super) fn entries(
         start += consumed.len();
         line += consumed.matches('\n').count();
         if !is_quoted_correctly(source, &row) {
-            let reason = "a value begins with a quote, but does not end with one; write a quote in a value as \"\"";
+            let reason = "malformed quoted value; end it with a quote, and escape inner quotes as \"\"";
             return Err(ConfigError(format!("line {at}: {reason}")));
         }
-        // A row of several values is never a comment: "#1001" is a common number of an article or an order.
+        // A row of several values is never a comment: "#1001" is a common article or order number.
         if row.iter().all(|cell| cell.trim().is_empty()) || (row.len() == 1 && is_comment(source)) {
             continue;
         }
@@ -84,7 +84,7 @@ pub(super) fn entries(
             }
             // Even a surplus empty value is a fault: a decimal comma without quotes may have shifted the others.
             Some(Header { width, .. }) if row.len() != *width => {
-                faults.add(at, format!("expected {width} values like in the header, got {}", row.len()));
+                faults.add(at, format!("expected {width} values to match the header, got {}", row.len()));
             }
             Some(Header { fields, .. }) => {
                 let field = |&(name, column): &(&str, usize)| Field {

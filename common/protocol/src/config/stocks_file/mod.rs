@@ -1,12 +1,12 @@
-//! Reads files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
+//! Parses stocks files: TOML like `config/stocks.toml`, or CSV with a header.
 //!
 //! Such files often come from a spreadsheet or another shop, with their own encoding, delimiter and columns. A wrong
 //! guess about a number would sell goods at the wrong price. So numbers have one form, and nothing is dropped silently:
 //! a note says what was ignored, or the whole file is rejected.
 //!
-//! [`import_stocks`] does the work; begin reading there. It decodes the bytes and splits them into fields of text, as
-//! TOML or with `csv.rs`. Then each stock is validated and becomes a [`Row`].
-//! Faults are collected with their line numbers, so that one error reports several.
+//! [`import_stocks`] does the work; start reading there. It decodes the bytes and splits them into fields of text, as
+//! TOML or with `csv.rs`. Then each stock is validated and becomes a [`Row`]. Errors are collected with their line
+//! numbers and reported together.
 //!
 //! ```text
 //! Name;Price;Quantity;Colour
@@ -31,12 +31,12 @@ use crate::config::{ConfigError, toml_error};
 
 /// The fields that a file can give for a stock.
 pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
-/// The largest number of faults that one error message lists.
+/// The maximum number of faults that one error message lists.
 const FAULTS_SHOWN_MAX: usize = 6;
-/// The largest number of characters of a value that a message quotes.
+/// The maximum number of characters of a value that a message quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
-/// Parses and validates a file with stocks. The keys of the listings depend only on the names, so a catalog that starts
+/// Parses and validates a stocks file. The keys of the listings depend only on the names, so a catalog that starts
 /// again with an empty data directory does not list the stocks twice.
 ///
 /// # Errors
@@ -96,7 +96,7 @@ impl Row {
     }
 }
 
-/// The result of reading a file with stocks.
+/// The result of reading a stocks file.
 #[derive(Debug)]
 pub struct Import {
     /// The stocks of the file. There is at least one, and no name appears twice.
@@ -105,7 +105,7 @@ pub struct Import {
     pub notes: Vec<String>,
 }
 
-/// Like [`parse_stocks`], for a file that another program has exported: it may have other columns and another encoding.
+/// Like [`parse_stocks`], for a file that another application exported: it may have other columns and another encoding.
 /// `renamed` pairs some of the [`FIELDS`] with the names of their columns.
 pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose) -> Result<Import, ConfigError> {
     let text = decode(file);
@@ -120,7 +120,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     let mut faults = Faults::default();
     let (notes, entries) = if first.starts_with('[') || has_key {
         if !renamed.is_empty() {
-            return Err(ConfigError("this is a TOML file, which has no columns; leave out --column".into()));
+            return Err(ConfigError("this is a TOML file, which has no columns; omit --column".into()));
         }
         (Vec::new(), toml_entries(text, &mut faults)?)
     } else {
@@ -340,7 +340,7 @@ mod tests {
             let rows = "A,1\n".repeat(faults);
             parse_stocks(&format!("name,price,quantity\n{rows}")).unwrap_err().to_string()
         };
-        let fault = |line| format!("line {line}: expected 3 values like in the header, got 2");
+        let fault = |line| format!("line {line}: expected 3 values to match the header, got 2");
         let shown = (2..).take(FAULTS_SHOWN_MAX).map(fault).collect::<Vec<_>>().join("; ");
         assert_eq!(error(FAULTS_SHOWN_MAX), shown);
         assert_eq!(error(FAULTS_SHOWN_MAX + 1), format!("{shown}; and 1 more"));

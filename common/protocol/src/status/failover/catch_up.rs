@@ -1,4 +1,4 @@
-//! The account of a replica's return: how it learned of the new term, and how it got the entries that it had missed.
+//! The timeline of a replica's catch-up: how it learned of the new term, and how it got the entries that it had missed.
 
 use super::{Action, History, Step};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     status::events::{EventDetails, RaftEvent},
 };
 
-/// One completed catch-up after a restart, a pause or a cut.
+/// One completed catch-up after a restart, a pause or a partition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CatchUp {
     pub replica: ReplicaId,
@@ -35,7 +35,7 @@ impl CatchUp {
         all
     }
 
-    /// Builds the account from the `events` since the replica's return; `None` if it is still catching up.
+    /// Builds the timeline from the `events` since the replica's return; `None` if it is still catching up.
     fn of(replica: ReplicaId, events: &[&RaftEvent], history: &History<'_>) -> Option<Self> {
         let [start, between @ .., end] = events else { return None };
         let EventDetails::CaughtUp { result } = end.details else { return None };

@@ -1,4 +1,4 @@
-//! The account of a failover: who noticed it, who voted for whom, who won, and how the old leader caught up.
+//! The timeline of a failover: who noticed it, who voted for whom, who won, and how the old leader caught up.
 //!
 //! Each replica records only its own part of an election. [`Failover::all`] puts the events of several replicas together
 //! into a list of steps. `bazaar cluster kill`, `bazaar failover`, the tour and the dashboard all show these steps, so
@@ -6,15 +6,15 @@
 //!
 //! # Which events belong to a failover
 //!
-//! The term decides, and not the time. A failover covers the terms after that of the old leader, up to that of the new
-//! one. Pre-votes are left out, because they begin no term: a replica that is cut off asks for the next term again and
-//! again, and the answers have nothing to do with the election that really begins this term later.
+//! Events are assigned by term, not by time. A failover covers the terms after that of the old leader, up to that of
+//! the new one. Pre-votes are left out, because they start no term: a partitioned replica keeps requesting pre-votes
+//! for the next term, and the responses are unrelated to the election that later starts that term.
 //!
 //! # The order of the steps
 //!
 //! Sorting by time could put an effect before its cause. Times are rounded down to milliseconds and come from several
-//! clocks, and a candidate records its candidacy only after it has stored its own vote. So the steps of the election are
-//! sorted by cause and effect, and a step that was recorded later than its effect gets the time of that effect.
+//! clocks, and a candidate records its candidacy only after it has stored its own vote. So the steps of the election
+//! are sorted in causal order, and a step that was recorded later than its effect gets the time of that effect.
 //!
 //! # Example
 //!
@@ -91,7 +91,7 @@ impl<'a> FromIterator<(ReplicaId, &'a RaftEvent)> for History<'a> {
     }
 }
 
-/// One change of the leader.
+/// One leader change.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failover {
     pub old_leader: ReplicaId,
@@ -153,11 +153,11 @@ pub enum Action {
     QuorumLost,
     /// The same replica reached a majority again.
     QuorumBack,
-    /// The cut of the replica has ended.
+    /// The replica's partition healed.
     Healed,
-    /// The process of the replica has started again.
+    /// The replica restarted.
     Restarted,
-    /// The pause of the replica has ended.
+    /// The replica resumed.
     Resumed,
     /// The replica has learned of a higher term.
     SteppedDown {
@@ -174,7 +174,7 @@ pub enum Action {
         index: u64,
     },
     CaughtUp(CaughtUp),
-    /// The frontend got no more answers to its trades.
+    /// The frontend stopped receiving trade responses.
     TradesStalled,
     /// The frontend gave up on the old leader.
     RouteLost,
@@ -182,7 +182,7 @@ pub enum Action {
     RouteFound {
         checks: Vec<HealthCheck>,
     },
-    /// The frontend got the first answer to a trade from the new leader.
+    /// The frontend got the first trade response from the new leader.
     TradeAnswered,
 }
 
@@ -346,7 +346,7 @@ impl Failover {
         stood.unwrap_or(self.elected)..=self.ready().unwrap_or(self.elected) + 1.0
     }
 
-    /// Divides a pause of trading, which this failover has caused, into its parts. A client can see an answer of the old
+    /// Splits the trading pause that this failover caused into its phases. A client can see a response from the old
     /// leader late, so a step may seem to lie outside of the pause. The part before or after it is then 0.
     pub fn split(&self, (begin, end): (UnixMs, UnixMs)) -> Gap {
         let election = self.election();
@@ -469,7 +469,7 @@ impl Failover {
             let lost = open.iter().find(|event| event.details == EventDetails::QuorumLost).map(|event| event.unix_ms);
             (open.iter().any(|event| event.is_return()), lost, replica)
         });
-        // Believe a replica that was there all the time. An isolated one loses its majority even if the cluster does not.
+        // Trust a replica that was present throughout. An isolated one loses its majority even if the cluster does not.
         let first = losses.min_by_key(|(was_absent, lost, _)| (*was_absent, lost.unwrap_or(u64::MAX)));
         let Some((_, Some(lost_ms), replica)) = first else { return };
         self.add(Step { at: lost_ms as UnixMs, replica, action: Action::QuorumLost });
@@ -515,8 +515,8 @@ fn has_caused_election(history: &History<'_>, leader: ReplicaId, transfer: &Raft
     !has_failed && first_of_successor.is_some_and(|event| event.details == EventDetails::StoodForElection)
 }
 
-/// A time in which no trade was answered, in milliseconds. The four parts add up to the total. They are `None` if the
-/// leader did not change.
+/// A period without trade responses, in milliseconds. The four parts add up to the total. They are `None` if the leader
+/// did not change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Gap {
     /// From the last response before the pause to the first one after it.
@@ -527,7 +527,7 @@ pub struct Gap {
     pub elect_ms: Option<f64>,
     /// From the election until the new leader had committed an entry of its own term.
     pub first_commit_ms: Option<f64>,
-    /// From that commit until a trade was answered.
+    /// From that commit until the first trade response.
     pub re_route_ms: Option<f64>,
 }
 

@@ -18,8 +18,7 @@ use crate::{
 pub(super) const LAG_ENTRIES_MAX: u64 = 500;
 /// A round trip is reported if it exceeds twice the usual round trip by more than this many milliseconds.
 const FAR_MARGIN_MS: f64 = 30.0;
-/// A disk that needs at least this many milliseconds for a sync is reported as slow. Even a rotating disk needs far
-/// less.
+/// A disk whose fsync takes at least this many milliseconds is reported as slow. Even a rotating disk needs far less.
 const SLOW_SYNC_MS: u64 = 100;
 
 /// Looks for the first obstacle to trading, and collects the findings that explain it. The arguments are those of
@@ -195,9 +194,9 @@ impl<'a> Replicas<'a> {
         }
         let working = self.voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
         findings.extend(unreliable.into_values());
-        // Prefer the leader's account of a problem with the catalog, because the catalog itself may know only that it
+        // Prefer the leader's report of a problem with the catalog, because the catalog itself may know only that it
         // has no lease. But if the catalog reports a problem and is not connected to the leader, use the catalog's
-        // account.
+        // report.
         let link = leader.catalog.as_ref().filter(|link| catalog.is_none() || link.round_trip_micros.is_some());
         findings.extend(link.and_then(|link| link.problem.as_deref()).or(catalog).map(Finding::Catalog));
         for FrontendReport { address, problem, .. } in frontends {
@@ -220,7 +219,7 @@ impl<'a> Replicas<'a> {
         Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare }, findings }
     }
 
-    /// Returns a finding for each voter whose disk needs `SLOW_SYNC_MS` or more for a sync.
+    /// Returns a finding for each voter whose fsync takes at least `SLOW_SYNC_MS`.
     fn slow_disks(&self) -> impl Iterator<Item = Finding<'a>> {
         let slow = self.voters.iter().filter(|health| health.sync_ms >= SLOW_SYNC_MS);
         slow.map(|health| Finding::SlowDisk { id: health.id, sync_ms: health.sync_ms })
@@ -291,7 +290,7 @@ pub(in crate::status) fn unreliable<'a>(
         }
     }
     // Followers that cannot reach each other could not elect a new leader. Only reliable observers count, because a
-    // replica that is cut off blames all the others. For the same reason, those with the fewest complaints go first.
+    // partitioned replica blames all the others. For the same reason, those with the fewest complaints go first.
     let mut observers = healths.to_vec();
     observers.sort_by_key(|observer| observer.problems.len());
     for observer in observers {

@@ -33,7 +33,7 @@ pub(super) enum Verdict<'a> {
     Stalled { leader: &'a Health },
     /// A new leader does not accept trades yet.
     LeaderNotReady { leader: &'a Health },
-    /// Too few replicas have space on their disks.
+    /// Too few replicas have free disk space.
     NoSpace { leader: &'a Health },
     /// The leader is ready, but no frontend accepts trades.
     NoFrontend { leader: &'a Health },

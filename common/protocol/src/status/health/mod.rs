@@ -1,9 +1,9 @@
 //! Assesses the health of a cluster from the reports of its processes.
 //!
 //! An operator wants to know whether the cluster accepts trades, and how many more replicas it could lose. No single
-//! process knows that, and the reports can contradict each other. For example, a leader that is cut off still calls
-//! itself the leader, and blames all other replicas. `bazaar status` and the dashboard both call [`assess`], so they
-//! draw the same conclusions from the same reports.
+//! process knows that, and the reports can contradict each other. For example, a partitioned leader still calls itself
+//! the leader, and blames all other replicas. `bazaar status` and the dashboard both call [`assess`], so they draw the
+//! same conclusions from the same reports.
 //!
 //! # How the parts work together
 //!
@@ -30,7 +30,7 @@
 //! sentence   Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
 //! ```
 //!
-//! Begin reading at `diagnose` in `diagnosis.rs`.
+//! Start reading at `diagnose` in `diagnosis.rs`.
 
 mod diagnosis;
 mod findings;
@@ -76,9 +76,9 @@ pub struct ReplicaReport {
 /// Why a process did not report its health. Where there is a text, it says how the request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Absence {
-    /// The process refuses connections, or something else answers at its address.
+    /// The process refuses connections, or something else responds at its address.
     Down(String),
-    /// The process has not answered in time. It may hang or be slow, or the network may be interrupted.
+    /// The process did not respond in time. It may hang or be slow, or the network may be interrupted.
     Silent(String),
     /// The operating system has stopped the process. Only a caller on the same machine can know that.
     Paused,
@@ -141,7 +141,7 @@ pub enum Blocker {
     Quorum,
     /// A quorum responds, but too few replicas reach each other and store entries.
     Stalled,
-    /// Too few replicas have room on their disks.
+    /// Too few replicas have free disk space.
     NoSpace,
     /// An election is in progress, or the new leader is not ready.
     Leader,
@@ -199,8 +199,8 @@ pub fn main_cluster(reports: &[ReplicaReport]) -> Option<&String> {
     clusters().max_by_key(|cluster| clusters().filter(|other| other == cluster).count())
 }
 
-/// Returns the leader with the highest term. Several replicas can call themselves the leader, because a leader that is
-/// cut off does not learn of its successor (Raft paper, section 5.1).
+/// Returns the leader with the highest term. Several replicas can call themselves the leader, because a partitioned
+/// leader does not learn of its successor (Raft paper, section 5.1).
 pub fn newest_leader(reports: &[ReplicaReport]) -> Option<&Health> {
     leader_among(healths(reports))
 }

@@ -73,13 +73,13 @@ impl fmt::Display for Finding<'_> {
                 write!(f, "replica {} does not follow replica {leader} ({})", replica.id, replica.role_name())
             }
             Self::CatchingUp { id, lag } => write!(f, "replica {id} is catching up ({lag} log entries behind)"),
-            Self::NotKeepingUp { id, leader } => write!(f, "replica {id} does not keep up with replica {leader}"),
+            Self::NotKeepingUp { id, leader } => write!(f, "replica {id} is not keeping up with replica {leader}"),
             Self::NoFrontendReaches(id) => write!(f, "no frontend reaches replica {id}"),
             Self::Election => f.write_str("an election is in progress"),
             Self::Catalog(reason) => write!(f, "catalog: {reason}"),
             Self::Frontend { address, problem } => write!(f, "frontend {address}: {problem}"),
             Self::CatalogLink(id) => write!(f, "the catalog loses contact with replica {id}"),
-            Self::SlowDisk { id, sync_ms } => write!(f, "the disk of replica {id} is slow ({sync_ms} ms for a sync)"),
+            Self::SlowDisk { id, sync_ms } => write!(f, "the disk of replica {id} is slow ({sync_ms} ms per fsync)"),
             Self::Far { from, to, round_trip_ms } => write!(f, "{from} is {round_trip_ms:.0} ms from {to}"),
         }
     }

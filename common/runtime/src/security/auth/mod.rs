@@ -1,21 +1,21 @@
-//! Checks the token of a request, and decides what its sender may do and see.
+//! Token authentication and authorization.
 //!
-//! A client sends its token in the header `Authorization: Bearer TOKEN`. [`Auth`] looks it up in the file of
+//! A client sends its token in the `Authorization: Bearer TOKEN` header. [`Auth`] looks it up in the file of
 //! [`tokens`], which is reloaded while the process runs, and checks that the token has the scope that the route needs.
 //! The result is a [`Sender`], which handlers ask about accounts. Without `[auth]` in the configuration, no request
 //! needs a token.
 //!
-//! Two rules keep clients apart:
+//! Two rules isolate clients from each other:
 //!
 //! - A token can be bound to an account. It then trades only as that account, and sees only the orders and baskets of
 //!   that account. A request without a token sees no account at all, so leaving the token out gains nothing.
-//! - Idempotency keys belong to the name of a token. Two clients that happen to choose the same key do not get each
-//!   other's results.
+//! - Idempotency keys are scoped by token name. Two clients that happen to choose the same key do not get each other's
+//!   results.
 //!
-//! For example, take a token with the scope `trade` that is bound to the account `alice`. Its trade without an account
+//! For example, take a token with the `trade` scope that is bound to the account `alice`. Its trade without an account
 //! is made for `alice`, its trade for `bob` is forbidden, and an order of `bob` is not found.
 //!
-//! Begin with [`Auth::check`].
+//! Start with [`Auth::check`].
 
 pub mod tokens;
 
@@ -40,7 +40,7 @@ use crate::{
 
 const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: Bearer TOKEN')";
 
-/// Who has sent a request. Cheap to clone.
+/// Who sent a request. Cheap to clone.
 #[derive(Debug, Clone)]
 pub enum Sender {
     /// Tokens are off. The sender may do everything except manage stocks, which is then possible only on the catalog's
@@ -58,7 +58,7 @@ impl Sender {
     /// `forbidden` if no check has run. That is a mistake in the routes, and must not open them to everybody.
     pub fn of(extensions: &axum::http::Extensions) -> Result<Self, ApiError> {
         let unchecked =
-            || ApiError::new(ErrorKind::Forbidden, "this route lacks its check of the sender; report this bug");
+            || ApiError::new(ErrorKind::Forbidden, "this route has no authorization check; report this bug");
         extensions.get().cloned().ok_or_else(unchecked)
     }
 
@@ -82,7 +82,7 @@ impl Sender {
         }
     }
 
-    /// Checks that the sender has a token with the scope `manage`.
+    /// Checks that the sender has a token with the `manage` scope.
     ///
     /// # Errors
     /// `forbidden`, with a message that names `what` as the thing that needs the scope.
@@ -166,7 +166,7 @@ impl Auth {
         warnings::set(Topic::Token, file, tokens.expiry_warning());
         let tokens = Reloaded::new(content, tokens);
         let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
-        reload::keep_fresh(&file, TokensFile::reload).context("cannot install the handler for SIGHUP")?;
+        reload::keep_fresh(&file, TokensFile::reload).context("cannot install the SIGHUP handler")?;
         Ok(Self(Some(file)))
     }
 
@@ -204,7 +204,7 @@ impl Auth {
         checked.inspect_err(|error| AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1))
     }
 
-    /// Checks the token of a request.
+    /// Checks a request's token.
     ///
     /// # Errors
     /// `unauthenticated` if the token is missing, unknown or expired; `forbidden` if it lacks the permission.
@@ -249,7 +249,7 @@ fn parse(file: &str, content: &str) -> Arc<Tokens> {
     Arc::new(tokens)
 }
 
-/// Checks the tokens file for `bazaar config check`, and fails at any mistake. Servers skip the faulty entries instead.
+/// Checks the tokens file for `bazaar config check`, and fails on any error. Servers skip the faulty entries instead.
 pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
     Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
 }

@@ -1,4 +1,4 @@
-//! The file with the tokens. It contains only their hashes, so nobody who reads it can use them.
+//! The tokens file. It stores only hashes, so reading it reveals no usable token.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,7 +27,7 @@ pub enum Permission {
     /// Includes [`Self::Read`].
     Trade,
     Read,
-    /// Change stocks and members, transfer the leadership, and end others' holds or return their orders. Includes
+    /// Change stocks and members, transfer leadership, and end others' holds or return their orders. Includes
     /// [`Self::Read`].
     Admin,
     /// Change stocks through a frontend, and with [`Self::Trade`], set the prices of trades. Includes [`Self::Read`].
@@ -113,7 +113,7 @@ struct TokenEntry {
 }
 
 impl Tokens {
-    /// Parses a tokens file, and fails at any mistake. This is for commands that check a file before servers use it.
+    /// Parses a tokens file, and fails on any error. This is for commands that check a file before servers use it.
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
         ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
@@ -138,7 +138,7 @@ impl Tokens {
         if let Ok(tokens) = Self::parse(text) {
             return (tokens, Vec::new());
         }
-        // Split the text before each line that begins with '[', so that each entry can be parsed alone. An element of
+        // Split the text before each line that starts with '[', so that each entry can be parsed alone. An element of
         // `entries` is the number of an entry's first line, and the entry's text.
         let mut entries = vec![(1, String::new())];
         for (number, line) in (1..).zip(text.split_inclusive('\n')) {
@@ -166,7 +166,7 @@ impl Tokens {
             match Self::parse(&entry).and_then(fits) {
                 Ok(_) if tokens.len() >= TOKENS_MAX => mistakes.push(anyhow!("more than {TOKENS_MAX} tokens")),
                 Ok(Self(valid)) => tokens.extend(valid),
-                Err(error) => mistakes.push(error.context(format!("in the entry that begins at line {line}"))),
+                Err(error) => mistakes.push(error.context(format!("in the entry starting at line {line}"))),
             }
         }
         (Self(tokens), mistakes)
@@ -205,7 +205,10 @@ type Accounts = HashMap<String, Option<AccountId>>;
 /// idempotency keys, so a trade of one account could be mistaken for a retry of the other's.
 fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -> Result<()> {
     let first = accounts.entry(name.to_string()).or_insert_with(|| account.clone());
-    ensure!(first == account, "token {name}: an earlier token with this name has another account; choose another name");
+    ensure!(
+        first == account,
+        "token {name}: an earlier token with this name has a different account; choose another name"
+    );
     Ok(())
 }
 
@@ -267,7 +270,7 @@ mod tests {
             let (tokens, mistakes) = Tokens::parse_entries(&text);
             let found = ["old", "new", "x"].map(|secret| tokens.find(secret.as_bytes()).is_some());
             assert_eq!((found, mistakes.len()), ([true, true, false], 1), "{text}");
-            assert_eq!(mistakes[0].to_string(), "in the entry that begins at line 6");
+            assert_eq!(mistakes[0].to_string(), "in the entry starting at line 6");
             for error in [&mistakes[0], &Tokens::parse(&text).unwrap_err()] {
                 assert!(format!("{error:#}").contains(reason), "{error:#}");
             }

@@ -30,7 +30,7 @@ pub(super) struct Ca {
     verifiers: Reloaded<Vec<u8>, Verifiers>,
 }
 
-/// The verifiers that were built from one version of the CA's file.
+/// The verifiers that were built from one version of the CA file.
 #[derive(Debug, Clone)]
 struct Verifiers {
     of_servers: Arc<dyn ServerCertVerifier>,
@@ -101,7 +101,7 @@ impl Ca {
         self.verifiers.current().check(chain).with_context(|| format!("the CA {} does not accept it", self.file))
     }
 
-    /// Reads the file of CA certificates again. `own` is the certificate chain of this process.
+    /// Reloads the CA file. `own` is the certificate chain of this process.
     ///
     /// Logs a warning and keeps the previous CA certificates if the file has no valid certificate, or if the file no
     /// longer has the CA that signed `own`. That CA has signed the certificates of the other processes
@@ -176,7 +176,7 @@ impl ServerCertVerifier for Ca {
 }
 
 impl ClientCertVerifier for Ca {
-    /// Tells clients no names of CAs. Only a client with several certificates needs these hints, and a borrowed
+    /// Sends no CA name hints to clients. Only a client with several certificates needs these hints, and a borrowed
     /// list could not be replaced by a reload.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]

@@ -26,9 +26,8 @@ impl Connector {
         })))
     }
 
-    /// Creates a connector for a program without listeners, such as `bazaar`. `ca` is the path of the CA
-    /// certificates. `pair` holds the paths of a certificate and its key, for servers that require a client
-    /// certificate.
+    /// Creates a connector for a process without listeners, such as `bazaar`. `ca` is the path of the CA certificates.
+    /// `pair` holds the paths of a certificate and its key, for servers that require a client certificate.
     pub fn load(ca: String, pair: Option<(String, String)>) -> Result<Self> {
         let pair = pair.map(|(certificate, key)| ReloadingKey::load(certificate, key, None)).transpose()?.map(Arc::new);
         Ok(Self::of(&Arc::new(Ca::load(ca)?), pair.as_ref()))

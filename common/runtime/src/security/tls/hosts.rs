@@ -14,7 +14,7 @@ use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 pub(super) fn require<'a>(certificate: &CertificateDer<'_>, hosts: impl IntoIterator<Item = &'a String>) -> Result<()> {
     let names = names_of(certificate)?;
     let parsed = ParsedCertificate::try_from(certificate)?;
-    // A wildcard is no host, so only the same wildcard covers it.
+    // A wildcard is not a host, so only the same wildcard covers it.
     let is_covered = |host: &str| {
         names.contains(host) || ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok())
     };

@@ -1,4 +1,4 @@
-//! Who the holder of a certificate is: a process of the cluster, an operator or a monitor.
+//! The identity in a certificate: a cluster process, an operator or a monitor.
 
 use std::{fmt, str::FromStr};
 
@@ -17,9 +17,9 @@ pub enum Identity {
     Frontend,
     Catalog,
     Replica(ReplicaId),
-    /// The client `bazaar`.
+    /// The CLI.
     Operator,
-    /// A program that collects metrics, such as Prometheus.
+    /// A metrics scraper, such as Prometheus.
     Monitor,
 }
 

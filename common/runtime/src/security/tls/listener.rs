@@ -101,7 +101,7 @@ impl TlsAcceptor {
         timeout(time_max, self.handshake(stream)).await.map_err(late)?
     }
 
-    /// Performs the handshake without a time limit. Looks at the first byte beforehand, without consuming it, so that a
+    /// Performs the handshake without a timeout. Looks at the first byte beforehand, without consuming it, so that a
     /// client that speaks plain HTTP can still get a readable error.
     async fn handshake(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {
         let mut first = [0];

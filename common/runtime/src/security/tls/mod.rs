@@ -1,8 +1,8 @@
 //! TLS for listeners and clients.
 //!
-//! The processes of a cluster may talk over a network that strangers can use too. So each process must know who is at
-//! the other end of a connection. Certificates also expire, and an operator must be able to replace them while clients
-//! trade. Without `[tls]` in the configuration, the same types use plain TCP, so callers need no second code path.
+//! The processes of a cluster may communicate over an untrusted network, so each must authenticate its peers.
+//! Certificates also expire, and an operator must be able to replace them while clients trade. Without `[tls]` in the
+//! configuration, the same types use plain TCP, so callers need no second code path.
 //!
 //! # How the parts work together
 //!
@@ -12,7 +12,7 @@
 //!
 //! - [`Tls::internal`] creates a listener for other processes and for operators. Clients must present a certificate.
 //! - [`Tls::public`] creates a listener for the customers of the shop, who present no certificate.
-//! - [`Tls::connector`] opens connections to other processes, and presents the certificate of this process.
+//! - [`Tls::connector`] opens connections to other processes, and presents this process's certificate.
 //!
 //! At every handshake, rustls asks `ca.rs` to verify the peer, and `reloading_key.rs` for the certificate to
 //! present. Both reload their files when the files change. [`expiry`] warns 30 days before a certificate expires. This
@@ -34,7 +34,7 @@
 //! a frontend connects to replica 2      the handshake uses the new pair; no process was restarted
 //! ```
 //!
-//! Begin reading at [`Tls::load`], and continue with `Files::reload`.
+//! Start reading at [`Tls::load`], and continue with `Files::reload`.
 
 mod ca;
 mod client;
@@ -76,7 +76,7 @@ use crate::{
 /// A connection without TLS (left) or with it (right), for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Returns the implementation of the cryptography for all TLS connections, which is `ring`.
+/// Returns the crypto provider for all TLS connections, which is `ring`.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -93,14 +93,14 @@ fn http_client_with(config: ClientConfig) -> reqwest::ClientBuilder {
     reqwest::Client::builder().no_proxy().dns_resolver(dns::Resolver).tls_backend_preconfigured(config)
 }
 
-/// Begins the TLS settings of a client. The caller must add how servers are verified.
+/// Starts building a client TLS configuration. The caller must add how servers are verified.
 fn client_config() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
 }
 
-/// Begins the TLS settings of a server. The caller must add how clients are verified.
+/// Starts building a server TLS configuration. The caller must add how clients are verified.
 fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier> {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -144,7 +144,7 @@ impl Tls {
         };
         let files = Arc::new(Files { ca: Arc::new(Ca::load(file(&config.ca))?), own, public, hosts });
         files.warn_if_rejected();
-        reload::keep_fresh(&files, Files::reload).context("cannot install the handler for SIGHUP")?;
+        reload::keep_fresh(&files, Files::reload).context("cannot install the SIGHUP handler")?;
         Ok(Self { files: Some(files), names: ClusterNames::default() })
     }
 
@@ -201,8 +201,8 @@ impl Tls {
 }
 
 impl Files {
-    /// Reloads the CA certificates, the certificate of this process and the public certificate, if their files have
-    /// changed. A new file that is invalid, or that would lock this process out, is ignored with a warning.
+    /// Reloads the CA certificates, this process's certificate and the public certificate, if their files have changed.
+    /// A new file that is invalid, or that would lock this process out, is ignored with a warning.
     fn reload(&self) {
         self.ca.reload(&self.own.current().cert);
         self.own.reload(|chain| self.ca.check(chain));
@@ -213,15 +213,15 @@ impl Files {
         self.warn_if_rejected();
     }
 
-    /// Sets a warning if the CA rejects the certificate of this process, or if it is for other hosts. Clears the
-    /// warning otherwise.
+    /// Sets a warning if the CA rejects this process's certificate, or if it is for other hosts. Clears the warning
+    /// otherwise.
     ///
     /// A process starts even with a rejected certificate. The cause may be a wrong clock, and the operator can also
     /// replace the files while the process runs.
     fn warn_if_rejected(&self) {
         let chain = &self.own.current().cert;
         let rejection = self.ca.check(chain).and_then(|()| hosts::require(&chain[0], &self.hosts)).err();
-        let text = |error| format!("other processes will reject the certificate of this one: {error:#}");
+        let text = |error| format!("other processes will reject this process's certificate: {error:#}");
         warnings::set(Topic::Certificate, "own", rejection.map(text));
     }
 }

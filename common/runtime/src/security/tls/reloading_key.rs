@@ -62,7 +62,7 @@ impl ReloadingKey {
             if check(current).is_ok() {
                 check(&new.cert)?;
                 hosts::require(&new.cert[0], &hosts::names_of(&current[0])?)
-                    .context("it would lock clients out; if you mean that, restart this process")?;
+                    .context("it would lock clients out; if that is intended, restart this process")?;
             }
             Ok(new)
         };

@@ -7,7 +7,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::*;
 
-/// What has been written when a sync begins.
+/// What has been written when a sync starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Written {
     entries: Vec<u64>,

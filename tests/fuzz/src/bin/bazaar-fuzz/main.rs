@@ -1,6 +1,6 @@
-//! Runs one fuzz target with libFuzzer. `scripts/check/fuzz` builds and starts this program.
+//! Runs one fuzz target with libFuzzer. `scripts/check/fuzz` builds and starts this binary.
 //!
-//! The environment variable `BAZAAR_FUZZ_TARGET` names the target. Besides the target's own checks, this program limits
+//! The environment variable `BAZAAR_FUZZ_TARGET` names the target. Besides the target's own checks, this binary limits
 //! the memory that a decoder may use for an input, so that a short message cannot cause a huge allocation.
 
 #![no_main]

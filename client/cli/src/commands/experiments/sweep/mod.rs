@@ -1,12 +1,12 @@
-//! `bazaar sweep`: measures latencies at different probabilities of a trade, with and without the frontend's cache.
+//! `bazaar sweep`: measures latencies at different trade probabilities, with and without the frontend's cache.
 //!
-//! The cache makes lookups faster, but a trade of a cached stock must wait until the cache has dropped that stock.
+//! The cache makes lookups faster, but a trade of a cached stock must wait until the cache has invalidated that stock.
 //! Whether the cache is worth its cost therefore depends on the share of trades. A sweep runs the clients of
 //! `bazaar workload` at several shares, and shows the latencies side by side.
 //!
 //! # How the parts work together
 //!
-//! A *point* is one probability of a trade on one frontend: the one with a cache (`--url`), or the one without
+//! A *point* is one trade probability on one frontend: the one with a cache (`--url`), or the one without
 //! (`--url-uncached`, which is optional). A *measurement* is one load from [`crate::load`] at one point. `measure`
 //! warms up each frontend, and then measures each point several times. [`report`] reduces the measurements of a point
 //! to their median and range, and makes the tables and the charts.
@@ -81,18 +81,18 @@ Examples:
   bazaar sweep --url-uncached http://127.0.0.1:9080 --out plots
   bazaar sweep --probs 0,50,100 --requests 1000 --repeats 1
 
-Start the frontend of --url-uncached with --cache-size 0. 'scripts/measure/evaluation' starts both clusters, and runs this
-command on them. The exit code is 0 only if no request failed and no acknowledged order was lost.
+Start the --url-uncached frontend with --cache-size 0. 'scripts/measure/evaluation' starts both clusters and runs \
+this command on them. The exit code is 0 only if no request failed and no acknowledged order was lost.
 
-It trades stocks of its own. If it cannot add them, it uses the existing ones, and on a terminal asks first.";
+It trades temporary stocks. If it cannot add them, it uses the existing ones, asking first on a terminal.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SweepArgs {
-    /// URL of a second frontend with the same stocks and without a cache, to compare with the one of --url.
+    /// URL of a second frontend with the same stocks but no cache, to compare with --url.
     #[arg(long, value_name = "URL")]
     pub url_uncached: Option<String>,
-    /// Number of clients that run at the same time.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub clients: u64,
     /// Total number of lookups per measurement. Each can be followed by a trade.
@@ -105,7 +105,7 @@ pub struct SweepArgs {
     /// Number of measurements for each probability. The result is their median.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
     pub repeats: u64,
-    /// Seed of the random choices.
+    /// Seed for random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Also write the results as JSON and SVG charts to this directory.

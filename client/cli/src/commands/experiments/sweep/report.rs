@@ -55,7 +55,7 @@ pub struct Point {
     /// Probability of a trade after a lookup.
     pub probability_percent: u8,
     pub cache: Cache,
-    /// Share of the lookups that were answered from the cache.
+    /// Share of lookups served from the cache.
     pub hits_percent: Spread,
     /// The time for all lookups, trades and order reads of one measurement.
     pub run_ms: Spread,

@@ -1,4 +1,4 @@
-//! The chapters 1 to 4 and 7 of the tour, and the helpers with which chapters read the state of the cluster.
+//! Chapters 1 to 4 and 7 of the tour, and the helpers with which chapters read the state of the cluster.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::{
 const QUANTITY: u64 = 3;
 /// The number of clients that trade while the leader is killed.
 const CLIENTS: u64 = 4;
-/// Clients make at least this many trades before the crash of the leader, and again after it.
+/// Clients make at least this many trades before the leader crash, and again after it.
 const TRADES_MIN: u64 = 200;
 /// Pause between the trades of a client while the user kills the leader.
 const PAUSE_FOR_USER: Duration = Duration::from_millis(100);
@@ -40,8 +40,8 @@ impl Tour<'_> {
     pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
         let stock = self.stock;
         let introduction = format!(
-            "Clients send their trades to the frontend, an HTTP server, which passes them on to the replicas. We buy \
-             {QUANTITY} shares of {stock}, and then send the same trade again. Both requests have the same idempotency \
+            "Clients send their trades to the frontend, an HTTP server, which forwards them to the replicas. We buy \
+             {QUANTITY} shares of {stock}, then retry the same trade. Both requests have the same idempotency \
              key, so the second one buys nothing."
         );
         self.console.chapter("1 of 7: Make a trade", &introduction).await?;
@@ -58,14 +58,14 @@ impl Tour<'_> {
         let lookup = frontend.get_stock(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
         let number = order.number;
         let retried = retry.data.number;
-        self.promise(
+        self.guarantee(
             "a retry does not trade twice",
             retry.replayed && retried == number,
             format!("the trade is order {number}, its retry is order {retried}"),
         );
         let traded = order.stock_version;
         let shown = lookup.version;
-        self.promise(
+        self.guarantee(
             "lookups include all acknowledged trades",
             shown >= traded,
             format!("the trade created version {traded}, a lookup returned version {shown}"),
@@ -80,9 +80,9 @@ impl Tour<'_> {
     pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let introduction = format!(
-            "Each replica keeps a log: a numbered list of entries, such as trades. All replicas execute the same \
-             entries in the same order, so they all get the same orders. One replica is the leader, at the moment \
-             replica {leader}. It adds each trade to its log, and copies the entry to the others, its followers."
+            "Each replica keeps a log: a numbered list of entries, such as trades. All replicas apply the same \
+             entries in the same order, so they all get the same orders. One replica is the leader, currently \
+             replica {leader}. It appends each trade to its log and replicates the entry to the others, its followers."
         );
         self.console.chapter("2 of 7: Find the trade in the log", &introduction).await?;
         let entry = find_entry(self.replica(leader)?, key, log_end).await?.context("the trade is not in the log")?;
@@ -97,18 +97,18 @@ impl Tour<'_> {
         let details = format!("{equal} of {count} replicas have log entry {index}");
         self.console
             .text(&format!(
-                "Entry {index} made order {number}, and {equal} of {count} replicas have it. The entry is committed: a \
-             majority (a quorum) of at least {majority} replicas has written it to disk. Now it can never be lost, and \
-             only then did the client get its response. The entry is from term {term}. A term is the time of one \
-             leader, and each election begins a higher one."
+                "Entry {index} created order {number}, and {equal} of {count} replicas have it. The entry is committed: a \
+             majority (a quorum) of at least {majority} replicas has written it to disk. It can never be lost, and \
+             only then did the client get its response. The entry is from term {term}. A term is a numbered period \
+             with at most one leader, and each election starts a higher one."
             ))
             .await?;
-        self.promise("a majority stores every acknowledged trade", equal > count / 2, details);
+        self.guarantee("a majority stores every acknowledged trade", equal > count / 2, details);
         Ok(())
     }
 
     /// The number of replicas whose log has this entry, with the same index, term and contents. A replica that does not
-    /// answer is not counted.
+    /// respond is not counted.
     async fn count_copies(&self, entry: &EntryView) -> usize {
         let pages = join_all(self.replicas.iter().map(|replica| replica.log(entry.index - 1, 1))).await;
         let copies = pages.into_iter().filter_map(Result::ok).flatten();
@@ -118,13 +118,13 @@ impl Tour<'_> {
     /// Chapter 3: kills the leader while clients trade, and shows the election of the next leader. Returns the id of
     /// the killed replica, which stays down.
     pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
-        let introduction = "The leader keeps sending heartbeats: small messages that tell its followers that it is \
+        let introduction = "The leader sends regular heartbeats: small messages that tell its followers it is \
                             alive. If they stop, or the leader's connections close, the followers hold an election. \
-                            Now the leader gets kill -9 while four clients are trading.";
+                            We kill -9 the leader while four clients are trading.";
         self.console.chapter("3 of 7: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
         // Without a guard, the user kills the leader by hand, which can take minutes. Slow the clients down in that
-        // case, because every order that they make stays for ever.
+        // case, because every order that they make stays forever.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
         let mut clients = Load::start(&self.context.frontend, plan).await?;
@@ -145,15 +145,15 @@ impl Tour<'_> {
             _ => format!("{failed} failed; the outcome of {unknown} is unknown"),
         };
         let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
-        self.promise(
+        self.guarantee(
             "trades do not fail when the leader crashes",
             load.complaint().is_none(),
             format!("{succeeded} trades succeeded, {others}{reason}"),
         );
         self.acknowledged.append(&mut load.orders);
         let told = format!(
-            "The frontend health-checks the replicas from the highest id down. It sent the open trades to the one that \
-             confirmed its leadership, with the same keys. {succeeded} trades succeeded, and {others}."
+            "The frontend health-checks the replicas from the highest id down. It retried the in-flight trades on the \
+             one that confirmed its leadership, with the same keys. {succeeded} trades succeeded and {others}."
         );
         self.console.text(&told).await?;
         self.explain_election(id, term).await?;
@@ -173,19 +173,20 @@ impl Tour<'_> {
         let terms = self.replica(id)?.raft().await?.log.terms;
         let Some(first) = terms.iter().find(|first| first.term == term) else { return Ok(()) };
         self.show_log(id, first.index, 1).await?;
-        self.console.text(&format!(
-            "Term {term} begins with the blank entry {}. A new leader cannot know which of the old entries reached a \
+        self.console
+            .text(&format!(
+                "Term {term} starts with blank entry {}. A new leader cannot know which of the old entries reached a \
              majority. So it commits an entry of its own, which settles all entries before it.",
-            first.index
-        ))
-        .await
+                first.index
+            ))
+            .await
     }
 
     /// Chapter 4: restarts the replica that the previous chapter killed, and checks that it catches up with the others.
     pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
         let introduction = format!(
-            "Replica {killed} has missed some entries. When it restarts, the next heartbeat tells it of the higher term, \
-             and it becomes a follower. The new leader then sends it the entries that it lacks. This is log replay."
+            "Replica {killed} has missed some entries. When it restarts, the next heartbeat carries the higher term, \
+             and it becomes a follower. The new leader then sends it the missing entries. This is log replay."
         );
         self.console.chapter("4 of 7: Restart the killed replica", &introduction).await?;
         self.restore(killed, Verb::Restart).await?;
@@ -195,7 +196,7 @@ impl Tour<'_> {
         let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
         let is_equal = self.have_same_orders(number).await;
         let details = format!("compared {number} orders on {} replicas", self.replicas.len());
-        self.promise("a restarted replica catches up", is_equal, details);
+        self.guarantee("a restarted replica catches up", is_equal, details);
         self.console
             .text(&if is_equal {
                 format!("All replicas now have the same {number} orders.")
@@ -208,7 +209,7 @@ impl Tour<'_> {
     /// The second half of chapter 4: makes a follower miss an entry that the others then purge. The tour compacts only
     /// the logs of a local cluster, because elsewhere a snapshot may be large.
     async fn catch_up_by_snapshot(&mut self) -> Result<()> {
-        let why = "A log cannot grow forever. So each replica saves its state as a snapshot from time to time, and \
+        let why = "A log cannot grow forever, so each replica periodically saves its state as a snapshot and \
                    purges old entries. This is log compaction. A replica that has missed a purged entry gets the \
                    leader's snapshot instead.";
         let Some(guard) = self.guard else { return self.console.text(why).await };
@@ -224,21 +225,21 @@ impl Tour<'_> {
         self.console.command(&hint::command("cluster compact").to_string()).await?;
         self.console.output(&guard.cluster().connected()?.compact().await?).await?;
         let is_installed = self.restore(follower, Verb::Restart).await?;
-        self.promise("a snapshot replaces purged entries", is_installed, format!("restarted replica {follower}"));
+        self.guarantee("a snapshot replaces purged entries", is_installed, format!("restarted replica {follower}"));
         Ok(())
     }
 
-    /// Whether all replicas answer, and have the same digest of the orders up to order `number`.
+    /// Whether all replicas respond and have the same digest of the orders up to order `number`.
     async fn have_same_orders(&self, number: u64) -> bool {
-        let answers = join_all(self.replicas.iter().map(|replica| replica.digest(number))).await;
-        let Ok(views) = answers.into_iter().collect::<Result<Vec<_>, _>>() else { return false };
+        let responses = join_all(self.replicas.iter().map(|replica| replica.digest(number))).await;
+        let Ok(views) = responses.into_iter().collect::<Result<Vec<_>, _>>() else { return false };
         views.windows(2).all(|pair| pair[0].digest == pair[1].digest)
     }
 
     /// Chapter 7: runs `bazaar check` with a temporary file of all orders that were acknowledged during the tour.
     pub(super) async fn check_all_data(&mut self) -> Result<()> {
         let introduction = "The last command compares the data of all replicas, the frontend, and the catalog, which \
-                            answers lookups. It also looks for every order that was acknowledged during this tour.";
+                            serves lookups. It also looks for every order that was acknowledged during this tour.";
         self.console.chapter("7 of 7: Check all data", introduction).await?;
         let path = std::env::temp_dir().join(format!("tour-{:08x}", rand::random::<u32>()));
         let records = RecordFile::open(&path)?;
@@ -255,7 +256,7 @@ impl Tour<'_> {
         let verdict = format!("...\n{}", output.lines().last().unwrap_or_default());
         self.console.output(if passed { &verdict } else { &output }).await?;
         let count = self.acknowledged.len();
-        self.promise("no order is lost or duplicated", passed, format!("checked {count} acknowledged orders"));
+        self.guarantee("no order is lost or duplicated", passed, format!("checked {count} acknowledged orders"));
         self.console
             .text(&if passed {
                 format!("All {count} acknowledged orders exist exactly once.")

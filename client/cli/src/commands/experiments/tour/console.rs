@@ -1,29 +1,28 @@
-//! Prints the text of the tour in pages that fit a terminal of 80 by 24, and waits for Enter after each.
+//! Prints the text of the tour in pages that fit an 80x24 terminal, and waits for Enter after each.
 
 use std::cell::Cell;
 
 use anyhow::Result;
 
 use crate::output::{
-    Printer,
+    COLUMNS, Printer,
     exit::{CliError, Exit},
     terminal::{print_note, read_line},
     wrapped,
 };
 
-const COLUMNS: usize = 80;
-/// The rows of a page. The question for Enter needs the other three of the 24.
+/// The rows of a page. The Enter prompt needs the other three of the 24.
 const PAGE_ROWS: usize = 21;
 /// A command begins on the next page unless this many rows are left for it and its output.
 const COMMAND_ROWS: usize = 4;
 
-/// Prints the text of the tour. With `--output json`, the text goes to standard error.
+/// Prints the text of the tour. With `--output json`, the text goes to stderr.
 ///
 /// Every method that prints may first wait for Enter, if the page is full. So a chapter prints nothing between two steps
 /// that must follow each other quickly.
 pub(super) struct Console {
     printer: Printer,
-    /// Whether to wait for Enter before the tour goes on. This is false with `--yes`.
+    /// Whether to wait for Enter before the tour continues. This is false with `--yes`.
     pub(super) pauses: bool,
     /// The number of rows since the last pause.
     rows: Cell<usize>,
@@ -40,7 +39,7 @@ impl Console {
         self.pause().await
     }
 
-    /// Waits for Enter, unless the tour runs without pauses. Fails if standard input ends.
+    /// Waits for Enter, unless the tour runs without pauses. Fails if stdin ends.
     pub(super) async fn pause(&self) -> Result<()> {
         if self.rows.replace(0) > 0 && self.pauses {
             print_note("\nPress Enter to continue, or Ctrl-C to stop.");

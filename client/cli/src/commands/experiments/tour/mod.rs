@@ -1,7 +1,7 @@
-//! `bazaar tour`: a tutorial that explains Raft by causing faults in the user's running cluster.
+//! `bazaar tour`: a tutorial that explains Raft by injecting faults into the user's running cluster.
 //!
 //! Terms, votes and commits are hard to learn from a description. The tour shows them in real logs, with commands that
-//! the user can repeat afterwards. It also tests what it claims: each claim is a *promise*, which the tour checks and
+//! the user can repeat afterwards. It also tests what it claims: each claim is a *guarantee*, which the tour checks and
 //! lists as passed or failed at the end.
 //!
 //! # How the parts work together
@@ -14,20 +14,20 @@
 //! | 6. Lose the majority | `quorum.rs` |
 //! | 7. Check all data | `chapters.rs` |
 //!
-//! Each chapter is a method of `Tour`. This file has what the chapters share. `Tour::bazaar` starts this program again
+//! Each chapter is a method of `Tour`. This file has what the chapters share. `Tour::bazaar` starts the CLI again
 //! as a child process, so the user sees the real output of each command. `console.rs` prints the text in pages, and
 //! waits for Enter.
 //!
 //! If `bazaar cluster` has started the replicas, the tour kills, isolates and restores them through a `FaultGuard`. In
 //! any other cluster, it asks the user to kill and start them, and skips chapter 5. With `--yes` there is no user to
-//! ask, so it then skips the chapters 3 to 6.
+//! ask, so it then skips chapters 3 to 6.
 //!
 //! # Invariants
 //!
-//! - The tour restores every replica that it has killed or isolated itself, also after an error or Ctrl-C.
-//! - No promise depends on the text that a command prints. The tour decides from exit codes and from its own requests.
+//! - The tour restores every replica that it has killed or isolated itself, even after an error or Ctrl-C.
+//! - No guarantee depends on the text that a command prints. The tour decides from exit codes and from its own requests.
 //! - Every order that is acknowledged during the tour is remembered, and the last chapter looks for all of them.
-//! - A broken promise does not end the tour, but makes the command fail at the end.
+//! - A violated guarantee does not end the tour, but makes the command fail at the end.
 //!
 //! # Example
 //!
@@ -40,7 +40,7 @@
 //!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12 (used before; this is the order from then)
 //! ```
 //!
-//! Then it sends the trade a third time itself. The promise "a retry does not trade twice" passes if that response is
+//! Then it sends the trade a third time itself. The guarantee "a retry does not trade twice" passes if that response is
 //! marked as a replay and has the same order number.
 //!
 //! # Where to begin
@@ -102,11 +102,11 @@ Examples:
   bazaar tour --yes
   bazaar tour --yes --data /tmp/my-cluster --config my-cluster.toml
 
-The tour adds a stock of its own, trades it, and removes it at the end. Its orders stay, like all orders.
+The tour adds a temporary stock, trades it and removes it at the end. Its orders are permanent, like all orders.
 
-It also kills and isolates replicas, and compacts their logs. It restores the replicas, also after Ctrl-C. If the
-cluster was not started with 'bazaar cluster start', it tells you which replicas to kill and to start, and waits until
-you have done so; with --yes, it skips these chapters. With --output json, the text goes to standard error.";
+It also kills and isolates replicas and compacts their logs. It restores the replicas, even after Ctrl-C. If the \
+cluster was not started with 'bazaar cluster start', it tells you which replicas to kill and start, and waits for \
+you; with --yes, it skips those chapters. With --output json, the text goes to stderr.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -132,7 +132,7 @@ struct Tour<'a> {
     stock: StockName,
     /// All orders that were acknowledged during the tour. The last chapter checks that they still exist.
     acknowledged: Vec<Record>,
-    promises: Vec<Row>,
+    guarantees: Vec<Row>,
 }
 
 /// A command that the tour has run.
@@ -142,7 +142,7 @@ struct Finished {
     output: String,
 }
 
-/// Runs `bazaar tour`, and prints which promises the cluster has kept. Fails if the cluster has broken one.
+/// Runs `bazaar tour`, and prints which guarantees held. Fails if any was violated.
 pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     let start = Instant::now();
     if !args.yes && !stdin().is_terminal() {
@@ -161,27 +161,27 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
             console: Console::new(context.printer, !args.yes),
             stock: stocks[0],
             acknowledged: Vec::new(),
-            promises: Vec::new(),
+            guarantees: Vec::new(),
         };
         match &guard {
             Some(guard) => guard.protect(tour.chapters()).await?,
             None => interruptible(tour.chapters()).await?,
         }
-        Ok(tour.promises)
+        Ok(tour.guarantees)
     };
-    let promises = args.stocks.run(context, Policy::Own.into(), tour).await?;
-    let ok = promises.iter().all(|row| row.passed);
+    let guarantees = args.stocks.run(context, Policy::Own.into(), tour).await?;
+    let ok = guarantees.iter().all(|row| row.passed);
     let next = next_steps(guard.is_some());
-    context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64(), next });
-    ensure!(ok, "some promises were broken; see the rows marked FAIL");
+    context.printer.print(&TourReport { guarantees, ok, elapsed_s: start.elapsed().as_secs_f64(), next });
+    ensure!(ok, "some guarantees were violated; see the rows marked FAIL");
     Ok(())
 }
 
-/// The result of a tour: one row for each promise that it has checked.
+/// The result of a tour: one row for each guarantee that it has checked.
 #[derive(Debug, Serialize)]
 struct TourReport {
-    promises: Vec<Row>,
-    /// Whether all promises were kept.
+    guarantees: Vec<Row>,
+    /// Whether all guarantees held.
     ok: bool,
     elapsed_s: f64,
     #[serde(skip)]
@@ -191,7 +191,7 @@ struct TourReport {
 impl Report for TourReport {
     fn to_text(&self, _colour: bool) -> String {
         let mut text = String::from("\n== Results\n");
-        for Row { name, passed, details } in &self.promises {
+        for Row { name, passed, details } in &self.guarantees {
             text += &if *passed { format!("PASS  {name}\n") } else { format!("FAIL  {name}: {details}\n") };
         }
         format!("{text}\n== What to try next\n{}", self.next)
@@ -203,13 +203,13 @@ fn next_steps(is_local: bool) -> String {
     let follow = hint::command("log").arguments("--follow");
     let faults = if is_local {
         format!(
-            "Cause faults with the buttons of the dashboard, whose address this prints:\n  {}\n\
+            "Inject faults from the dashboard; this command prints its URL:\n  {}\n\
              Measure how long trades pause when the leader hangs:\n  {}",
             hint::command("cluster start"),
             hint::command("failover").arguments("--how pause"),
         )
     } else {
-        "Replay the elections of this tour in the dashboard, at /ui of the frontend.".to_owned()
+        "Replay this tour's elections in the dashboard, at /ui on the frontend.".to_owned()
     };
     format!("{faults}\nWatch the log grow while you trade in another terminal:\n  {follow}")
 }
@@ -218,8 +218,8 @@ impl Tour<'_> {
     /// Runs the chapters in order. The chapters that kill replicas are skipped if neither the tour nor a user can kill
     /// them.
     async fn chapters(&mut self) -> Result<()> {
-        let welcome = "This tour shows how the replicas of your cluster agree on orders with Raft, and survive faults. It \
-                       runs the commands after each '$', and indents what they print.";
+        let welcome = "This tour shows how your cluster's replicas use Raft to agree on orders and survive faults. It \
+                       runs the command after each '$' and indents its output.";
         self.console.text(welcome).await?;
         let log_end = self.log_end().await?;
         let key = key_after(log_end);
@@ -232,7 +232,7 @@ impl Tour<'_> {
             self.lose_the_majority().await?;
         } else {
             self.console.text("== 3 to 6 of 7: skipped").await?;
-            let why = "In these chapters, replicas are killed. The tour can do that only if 'bazaar cluster' started \
+            let why = "These chapters kill replicas. The tour can do that only if 'bazaar cluster' started \
                        them. Without --yes, it asks you to do it.";
             self.console.text(why).await?;
         }
@@ -240,10 +240,10 @@ impl Tour<'_> {
         self.console.pause().await
     }
 
-    /// Notes whether the cluster has kept a promise, for the table at the end of the tour. `details` says what was
+    /// Records whether a guarantee held, for the table at the end of the tour. `details` says what was
     /// observed.
-    fn promise(&mut self, name: &str, passed: bool, details: String) {
-        self.promises.push(Row { name: name.to_owned(), passed, details });
+    fn guarantee(&mut self, name: &str, passed: bool, details: String) {
+        self.guarantees.push(Row { name: name.to_owned(), passed, details });
     }
 
     /// The command line that a user would type to run `bazaar` with these arguments on this cluster. It has `--config`
@@ -271,7 +271,7 @@ impl Tour<'_> {
 
     /// Runs `bazaar` with these arguments as a child process, and prints nothing.
     async fn run_unseen(&self, arguments: &[&str]) -> Result<Finished> {
-        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let program = std::env::current_exe().context("cannot find the path of this binary")?;
         let output = Command::new(program)
             .args(["--url", self.context.frontend.url(), "--output", "table", "--color", "never", "--config"])
             .arg(self.context.config_path())
@@ -282,7 +282,7 @@ impl Tour<'_> {
             .kill_on_drop(true)
             .output()
             .await
-            .context("cannot run this program again")?;
+            .context("cannot run bazaar as a child process")?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         // The note about a wait is of no use once the wait is over.
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("waiting for ")).collect();
@@ -365,15 +365,15 @@ impl Tour<'_> {
         let deadline = Instant::now() + USER_TIMEOUT;
         while replica.health().await.is_ok() != should_run {
             if Instant::now() >= deadline {
-                let state = if should_run { "does not answer" } else { "still answers" };
+                let state = if should_run { "is still down" } else { "is still up" };
                 let minutes = USER_TIMEOUT.as_secs() / 60;
                 let message =
-                    format!("replica {id} {state} after {minutes} minutes; start all replicas, and the tour again");
+                    format!("replica {id} {state} after {minutes} minutes; start all replicas and rerun the tour");
                 bail!(CliError::new(Exit::Unavailable, message));
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.console.output(&format!("replica {id} {}", if should_run { "answers" } else { "is down" })).await
+        self.console.output(&format!("replica {id} {}", if should_run { "is up" } else { "is down" })).await
     }
 }
 

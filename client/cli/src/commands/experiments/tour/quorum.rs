@@ -21,8 +21,8 @@ impl Tour<'_> {
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Without {} of {} replicas, the leader cannot commit anything. We kill them, and buy at once. The frontend \
-             tries until its deadline, so this takes a while.",
+            "Without {} of {} replicas, the leader cannot commit anything. We kill them and buy at once. The frontend \
+             retries until its deadline, so this takes a while.",
             victims.len(),
             ids.len()
         );
@@ -44,7 +44,7 @@ impl Tour<'_> {
         };
         let (Finished { code, output }, ()) = tokio::try_join!(self.run_unseen(&trade), show_commands)?;
         self.console.output(&output).await?;
-        self.promise(
+        self.guarantee(
             "no trade is acknowledged without a majority",
             [Exit::Unavailable, Exit::Unknown].iter().any(|exit| i32::from(exit.code()) == code),
             format!("the trade ended with exit code {code}"),
@@ -54,15 +54,15 @@ impl Tour<'_> {
         let told = match &entry {
             Some(entry) => {
                 self.show_log(leader, entry.index, 1).await?;
-                "No majority has this entry, so it is not committed. It may be committed later, or be overwritten, \
-                 and so the outcome of the trade is unknown."
+                "No majority has this entry, so it is not committed. It may be committed later or overwritten, \
+                 so the outcome of the trade is unknown."
             }
-            None => "The leader had already missed the answers to its heartbeats, and kept the trade out of its log.",
+            None => "The leader had already noticed its unacknowledged heartbeats and did not append the trade.",
         };
         self.console.text(told).await?;
         let pre_vote = "A lone follower would not become a candidate either. It first asks whether it could win (a \
                         pre-vote), and raises its term only if a majority says yes.";
-        self.console.text(&format!("{pre_vote} We bring a majority back, and retry with the same key.")).await?;
+        self.console.text(&format!("{pre_vote} We restore the majority and retry with the same key.")).await?;
         self.console.pause().await?;
 
         let (first, rest) = victims.split_first().expect("at least one replica was killed");
@@ -82,7 +82,7 @@ impl Tour<'_> {
         let retry = self.run_unseen(&trade).await?;
         let number = order.number;
         let retried = self.order_of(&key).await?.number;
-        self.promise(
+        self.guarantee(
             "an unknown outcome can be retried safely",
             retry.code == 0 && retried == number,
             format!("the trade is order {number}, after another retry it is order {retried}"),
@@ -92,11 +92,11 @@ impl Tour<'_> {
             self.restore(*id, Verb::Restart).await?;
         }
         wait_healthy(&self.replicas).await?;
-        self.console.text(&format!("The trade made order {number}, and every retry returns that order.")).await
+        self.console.text(&format!("The trade created order {number}, and every retry returns that order.")).await
     }
 }
 
-/// Chooses the followers to kill: just enough that the remaining replicas are no majority. The choice begins at the end
+/// Chooses the followers to kill: just enough that the remaining replicas lack a majority. The choice begins at the end
 /// of `replicas`.
 fn victims(replicas: &[ReplicaId], leader: ReplicaId) -> Vec<ReplicaId> {
     let majority = replicas.len() / 2 + 1;

@@ -1,10 +1,10 @@
 //! Keeps a restore or a recovery from discarding acknowledged orders without the operator's consent.
 //!
-//! The guard compares the new data with the cluster at the configured addresses. It keeps no record of its own, so it
-//! holds on any computer. If it cannot find out what would be lost, it asks for consent too.
+//! The guard compares the new data with the cluster at the configured addresses. It is stateless, so it works from any
+//! machine. If it cannot find out what would be lost, it asks for consent too.
 //!
-//! Consent names the cluster whose orders may go. Every restore creates a cluster with a new id, so the same command,
-//! rerun from the shell history, cannot discard the orders made since, as long as any process reports that id.
+//! Consent names the cluster whose orders may be discarded. Every restore creates a cluster with a new id, so the same
+//! command, rerun from the shell history, cannot discard the orders made since, as long as any process reports that id.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -34,13 +34,13 @@ use crate::{
 
 /// Stands for the id of the old cluster if no process reports it.
 const UNKNOWN_CLUSTER: &str = "unknown";
-/// What a script passes when it repeats a restore of the same data that has passed this guard and stopped the replicas.
+/// What a script passes when it reruns a restore of the same data that has passed this guard and stopped the replicas.
 const INTERRUPTED: &str = "interrupted";
 
 #[derive(Debug, Args)]
 pub(super) struct Consent {
-    /// Accept the loss of this cluster's newer orders. Without it, the command says how many there are, and which value
-    /// to pass.
+    /// Accept the loss of this cluster's newer orders. Without this flag, the command reports how many there are and
+    /// which value to pass.
     #[arg(long, value_name = "CLUSTER")]
     discard_orders: Vec<String>,
 }
@@ -134,7 +134,7 @@ impl NewCluster<'_> {
         }
 
         // Stopped replicas may have newer orders on their disks. The catalog can name their cluster, but its stocks prove
-        // nothing, because trades go on while it is down.
+        // nothing, because trades continue while it is down.
         let catalog = stocks_at(caller, &caller.url(&config.catalog.service, ""), ReadConsistency::StaleOk).await;
         let local_file = implied_data(&context.config_path()).join(CLUSTER_ID_FILE);
         let cluster = (catalog.ok().and_then(|(_, cluster)| cluster))
@@ -154,7 +154,7 @@ impl NewCluster<'_> {
     }
 
     /// How many of a replica's first `orders` the new cluster has too. Comparing the counts is not enough, because a
-    /// restored cluster gives out the same numbers again. So this is a binary search for the last equal digest.
+    /// restored cluster reuses order numbers. So this is a binary search for the last equal digest.
     async fn shared_orders(&self, replica: &Replica, orders: u64) -> Result<u64> {
         let directory = self.data.join(format!("replica-{}", replica.id));
         let mut at_least = 0;

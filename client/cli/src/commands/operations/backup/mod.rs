@@ -1,5 +1,4 @@
-//! `bazaar backup`, `bazaar restore` and `bazaar recover`: they copy a cluster's data, and create a new cluster from
-//! it.
+//! `bazaar backup`, `bazaar restore` and `bazaar recover`: copy a cluster's data and create a new cluster from it.
 //!
 //! Replication does not help if most disks are lost, so operators also need a copy outside the cluster. A backup is one
 //! file with all orders and stocks, which a running replica sends over HTTP.
@@ -9,15 +8,15 @@
 //! - [`restore`] creates the data directories of a new cluster from a backup.
 //! - [`recover`] does the same from the data directories of stopped replicas, which may be corrupt.
 //!
-//! The last two run the replica's program to do the work, because only that program can open the databases. Both
+//! The last two delegate to the replica binary, because only it can open the databases. Both
 //! ask for `consent` if the new cluster would lack acknowledged orders.
 //!
-//! A backup file gets its final name only after it has been verified and synced. Old backups are deleted only after
+//! A backup file gets its final name only after it has been verified and fsynced. Old backups are deleted only after
 //! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
-//! `backups/orders.backup.partial`, renames it after the current time, and then deletes all but the newest seven
-//! backups of this cluster. If the download breaks off, the partial file is removed and all old backups stay.
+//! `backups/orders.backup.partial`, gives it a timestamped name, and then deletes all but the newest seven
+//! backups of this cluster. If the download is interrupted, the partial file is removed and all old backups stay.
 //!
-//! Begin reading at [`run`].
+//! Start at [`run`].
 
 mod consent;
 pub mod recover;
@@ -59,11 +58,11 @@ Examples:
   bazaar backup orders.backup
   bazaar backup orders.backup --replica 2
   bazaar backup backups --keep 7
-  bazaar backup -                       write it to standard output
+  bazaar backup -                       write to stdout
   bazaar backup inspect orders.backup
 
-A backup contains every order and stock change that was acknowledged before the command began. Otherwise the command
-fails. So it needs a leader with a quorum; if that is lost for good, see 'bazaar recover'.";
+A backup contains every order and stock change acknowledged before the command started; otherwise the command fails. \
+It therefore needs a leader with a quorum. If the quorum is permanently lost, see 'bazaar recover'.";
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -71,14 +70,13 @@ fails. So it needs a leader with a quorum; if that is lost for good, see 'bazaar
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
-    /// File to create, which must not exist, or - for standard output.
+    /// File to create, which must not exist, or - for stdout.
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// Number of the replica that makes the backup [default: a follower that is up to date, or the leader].
+    /// Replica to back up from [default: an up-to-date follower, or the leader].
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
-    /// Treat FILE as a directory: add a backup that is named after the time, then delete all but the newest N of
-    /// this cluster.
+    /// Treat FILE as a directory: add a timestamped backup, then delete all but this cluster's newest N.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
 }
@@ -88,7 +86,7 @@ enum BackupCommand {
     /// Verify a backup and show its contents.
     #[command(after_help = "Examples:\n  bazaar backup inspect orders.backup")]
     Inspect {
-        /// The backup file, or - for standard input.
+        /// The backup file, or - for stdin.
         file: PathBuf,
     },
 }
@@ -97,7 +95,7 @@ enum BackupCommand {
 #[derive(Debug, Serialize)]
 struct BackupReport {
     file: PathBuf,
-    /// The time at which the backup was taken, as a date and time in UTC.
+    /// When the backup was taken, in UTC.
     taken: String,
     #[serde(flatten)]
     backup: Verified,
@@ -134,7 +132,7 @@ impl Report for BackupReport {
     }
 }
 
-/// Runs `bazaar backup`: saves a backup, streams it to standard output, or inspects an existing one.
+/// Runs `bazaar backup`: saves a backup, streams it to stdout, or inspects an existing one.
 pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
     let (file, backup) = match (args.command, args.file) {
         (Some(BackupCommand::Inspect { file }), other) => {
@@ -144,7 +142,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
             (file, verified)
         }
         (None, Some(file)) if file.as_os_str() == STANDARD_STREAM => {
-            ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not standard output"));
+            ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not stdout"));
             return stream(context, args.replica).await;
         }
         (None, path) => save(context, &path.context("missing the file to create")?, args.replica, args.keep).await?,
@@ -183,12 +181,12 @@ async fn save(
     Ok((file, verified))
 }
 
-/// Writes a backup, and nothing else, to standard output.
+/// Writes a backup, and nothing else, to stdout.
 async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
-    let hint = "a backup is binary data; redirect standard output to a file or a program";
+    let hint = "a backup is binary data; redirect stdout to a file or a pipe";
     ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, hint));
     let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
-    // With JSON output, a program may parse standard error, so it gets no note in plain text.
+    // With JSON output, a script may parse stderr, so print no plain-text note there.
     if context.printer.format == Format::Table {
         let orders = counted(manifest.orders, "order");
         print_note(&format!("backed up {orders} from replica {} ({bytes} bytes)", manifest.replica));
@@ -202,7 +200,7 @@ fn inspect(path: &Path) -> Result<Verified> {
     read_archive(BufReader::new(file), &mut NullSink).with_context(|| format!("invalid backup {}", path.display()))
 }
 
-/// Formats seconds since 1970 as a date and time in UTC.
+/// Formats a Unix timestamp as a date and time in UTC.
 fn utc(unix_s: u64) -> String {
     let taken = i64::try_from(unix_s).ok().and_then(|unix_s| OffsetDateTime::from_unix_timestamp(unix_s).ok());
     let Some(taken) = taken else { return "after the year 9999".to_owned() };

@@ -21,18 +21,18 @@ Examples:
   bazaar recover data/replica-1 --data restored
   bazaar recover data/replica-1 data/replica-2 data/replica-3 --data restored
 
-Use it if a majority of the replicas is lost or corrupt, or if all addresses have changed. It applies the newest log to
-the newest intact state, and says what may be missing. The directories are not changed.
+Use this if a majority of the replicas is lost or corrupt, or if all addresses have changed. It applies the newest log \
+to the newest intact state and reports what may be missing. The source directories are not modified.
 
-If they show that there were entries which cannot be read, the cluster is created without those, and the exit code is 1.";
+If entries are known to have existed but cannot be read, it creates the cluster without them and exits with code 1.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RecoverArgs {
-    /// Data directories of stopped replicas. Name all that you have, also corrupt ones.
+    /// Data directories of stopped replicas. Pass every surviving one, even corrupt ones.
     #[arg(required = true, value_name = "REPLICA_DIR")]
     directories: Vec<PathBuf>,
-    /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
+    /// Directory to create, with a subdirectory for each configured replica. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -99,7 +99,7 @@ fn missing(recovered: &Recovered) -> String {
     }
     if !unread_voters.is_empty() {
         let voters: Vec<String> = unread_voters.iter().map(|id| format!("replica {id}")).collect();
-        lines.push(format!("no intact log was read of: {}", voters.join(", ")));
+        lines.push(format!("no intact log was read from: {}", voters.join(", ")));
     }
     if *committed_orders < orders {
         let first = committed_orders + 1;

@@ -18,15 +18,15 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar restore orders.backup --data restored
 
-It first asks the cluster of the configuration for newer orders. If there are any, or it cannot find out, it needs
+The command first checks the configured cluster for newer orders. If there are any, or it cannot tell, it requires \
 --discard-orders.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RestoreArgs {
-    /// The backup file, or - for standard input.
+    /// The backup file, or - for stdin.
     file: PathBuf,
-    /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
+    /// Directory to create, with a subdirectory for each configured replica. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -78,7 +78,7 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     )
 }
 
-/// Runs `bazaar restore`. The replica's program does the work, because only it can write the databases.
+/// Runs `bazaar restore`. The replica binary does the work, because only it can write the databases.
 pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {
     let RestoreArgs { file, data, consent } = args;
     let job = ["restore".into(), "--".into(), context.config_path().into(), file.into(), data.clone().into()];

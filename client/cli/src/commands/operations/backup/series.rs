@@ -1,4 +1,4 @@
-//! A directory with the newest backups, for `bazaar backup --keep`.
+//! Backup retention for `bazaar backup --keep`.
 
 use std::{
     fs,
@@ -106,7 +106,7 @@ pub(super) async fn prune(
 
 /// Whether the new backup, which came from the replica `source`, contains all orders of the backup file `old`.
 ///
-/// The answer is no if `old` belongs to another cluster, has orders that this cluster has lost, or cannot be read. Such
+/// False if `old` belongs to another cluster, has orders that this cluster has lost, or cannot be read. Such
 /// a file may be the only copy of its orders.
 pub(super) async fn supersedes(new: &Manifest, source: &Replica, old: &Path) -> bool {
     let Some(old) = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok()) else { return false };

@@ -1,4 +1,4 @@
-//! Downloads a backup from a replica, and verifies it while writing it.
+//! Downloads a backup from a replica and verifies it while writing it.
 
 use std::{
     cmp::Reverse,
@@ -53,7 +53,7 @@ const PRIVATE: u32 = 0o600;
 type Chunk = io::Result<Bytes>;
 
 /// Downloads a backup from `replica`, or from any suitable replica if none is named. `write` reads the bytes, verifies
-/// them and stores them. It runs on a thread of its own, so it may block.
+/// them and stores them. It runs on its own thread, so it may block.
 pub(super) async fn take(
     context: &Context,
     replica: Option<ReplicaId>,
@@ -74,7 +74,7 @@ async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Resu
     response.with_context(|| format!("cannot get a backup from replica {id}"))
 }
 
-/// Asks one replica after the other for a backup, until one agrees. A replica refuses unless it has all acknowledged
+/// Asks each replica in turn for a backup, until one agrees. A replica refuses unless it has all acknowledged
 /// orders. While the cluster is unavailable, this keeps trying for [`CHOICE_TIMEOUT`].
 async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
     let replicas = Replica::all(config, caller);
@@ -85,7 +85,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
         // Prepare the error for the case that no replica is ready. If a replica refuses, its error replaces this one.
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
-                format!("no replica answers ({failure}); see {}", hint::quoted("status"))
+                format!("no replica responds ({failure}); see {}", hint::quoted("status"))
             }
             _ => format!(
                 "a backup needs a leader with a quorum; see {}, or {} if replicas are lost for good",
@@ -107,7 +107,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
     }
 }
 
-/// Lists the ready replicas in the order in which to ask them for a backup. Followers come first, beginning with the
+/// Lists the ready replicas in the order in which to ask them for a backup. Followers come first, starting with the
 /// one that has applied the most entries. The leader comes last, because it is the busiest.
 fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
     healths.sort_by_key(|health| (health.role == Role::Leader, Reverse(health.applied)));
@@ -188,13 +188,13 @@ fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
     })
 }
 
-/// Writes a backup to standard output while verifying it. A closed pipe is an error here, because the reader would have
+/// Writes a backup to stdout while verifying it. A closed pipe is an error here, because the reader would have
 /// only a part of the backup. Blocks.
 pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
-    let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?);
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use stdout")?);
     let verified = copy_verified(input, &output)?;
     if output.metadata().is_ok_and(|found| found.is_file()) {
-        output.sync_all().context("cannot sync standard output")?;
+        output.sync_all().context("cannot sync stdout")?;
     }
     Ok(verified)
 }
@@ -210,7 +210,7 @@ pub(super) struct DraftFile {
 }
 
 impl DraftFile {
-    /// Begins a backup that will be named `file`. Until it is complete, `.partial` is appended to that name. Fails if
+    /// Starts a backup that will be named `file`. Until it is complete, `.partial` is appended to that name. Fails if
     /// `file` exists.
     pub(super) fn begin(file: &Path) -> Result<Self> {
         must_not_exist(file)?;
@@ -220,7 +220,7 @@ impl DraftFile {
         Self::begin_as(file, file.with_file_name(name))
     }
 
-    /// Begins a backup that will be named `file`, and is named `partial` until it is complete. Fails if another command
+    /// Starts a backup that will be named `file`, and is named `partial` until it is complete. Fails if another command
     /// is writing to `partial`.
     pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
         let shown = partial.display();
@@ -249,7 +249,7 @@ impl DraftFile {
         Ok(Self { partial, file: file.to_owned(), output, is_kept: false })
     }
 
-    /// Writes the backup from `input` while verifying it, syncs it, and gives it its final name. Blocks.
+    /// Writes the backup from `input` while verifying it, fsyncs it, and gives it its final name. Blocks.
     pub(super) fn fill(mut self, input: impl Read) -> Result<Verified> {
         let verified = copy_verified(input, &self.output)?;
         let shown = self.file.display();
@@ -258,7 +258,7 @@ impl DraftFile {
         fs::rename(&self.partial, &self.file)
             .with_context(|| format!("cannot rename {} to {shown}", self.partial.display()))?;
         self.is_kept = true;
-        // Sync the directory too, so that the new name survives a power failure.
+        // Fsync the directory too, so that the new name survives a power failure.
         let directory =
             self.file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(directory)

@@ -24,7 +24,7 @@ impl NewFile {
         Self { path, text, mode: 0o600 }
     }
 
-    /// A file that everybody may read, such as a certificate.
+    /// A world-readable file, such as a certificate.
     pub(crate) fn public(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o644 }
     }
@@ -39,7 +39,7 @@ impl NewFile {
         let shown = path.display();
         let file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(path);
         let mut file = file.with_context(|| format!("cannot create {shown}"))?;
-        // Some file systems report a full disk only when the file is synced.
+        // Some file systems report a full disk only on fsync.
         let written = file.write_all(self.text.as_bytes()).and_then(|()| file.sync_all());
         written.with_context(|| format!("cannot write {shown}")).inspect_err(|_| remove([path]))
     }
@@ -106,8 +106,8 @@ pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
 /// a renewal by root, the services could no longer read their keys.
 fn keep_readers(file: &NewFile, draft: &Path) -> Result<()> {
     let Ok(old) = file.path.metadata() else { return Ok(()) };
-    // Only root can give a file away. If that fails, keep the draft's own permissions, because the old ones could give
-    // access to the wrong owner or group.
+    // Only root can change a file's owner. If that fails, keep the draft's own permissions, because the old ones could
+    // give access to the wrong owner or group.
     if chown(draft, Some(old.uid()), Some(old.gid())).is_err() {
         return Ok(());
     }

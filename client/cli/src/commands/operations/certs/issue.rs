@@ -16,10 +16,11 @@ use x509_parser::parse_x509_certificate;
 use super::Subject;
 use bazaar_runtime::security::tls::hosts::names_of;
 
-/// The common name of every ca that this program creates. Only their keys tell two CAs apart.
+/// The common name of every CA that the CLI creates. Only their keys tell two CAs apart. Renewal rebuilds the issuer
+/// from this name, so changing it would break existing CAs.
 const NAME: &str = "stock bazaar authority";
 const CA_DAYS: u32 = 3_650;
-/// Certificates become valid this long before they are created, for machines whose clocks are behind.
+/// Certificates are backdated by this much, for machines whose clocks are behind.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
@@ -35,10 +36,10 @@ impl Issuer {
         Self::of(KeyPair::generate().context("cannot generate a key")?)
     }
 
-    /// Loads a CA from its private key in PEM format. The key is enough, because all our ca_certificates have the
+    /// Loads a CA from its private key in PEM format. The key is enough, because all our CAs have the
     /// same name and settings.
     pub(crate) fn of_key(pem: &str) -> Result<Self> {
-        Self::of(KeyPair::from_pem(pem).context("invalid key of the CA")?)
+        Self::of(KeyPair::from_pem(pem).context("invalid CA key")?)
     }
 
     /// Loads a CA from its private `key` in PEM format, in order to sign with it. Fails unless the file
@@ -57,7 +58,7 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// Creates the CA that has this private key, with the name and the settings that all our ca_certificates share.
+    /// Creates the CA that has this private key, with the name and the settings that all our CAs share.
     fn of(key: KeyPair) -> Result<Self> {
         let mut params = params(NAME, Vec::new(), CA_DAYS)?;
         // The CA cannot sign other CAs.
@@ -72,12 +73,12 @@ impl Issuer {
             .is_ok_and(|(_, parsed)| parsed.public_key().subject_public_key.data == self.key.public_key_raw())
     }
 
-    /// The private key of the CA, in PEM format.
+    /// The CA's private key, in PEM format.
     pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
-    /// Creates a self-signed certificate of the CA, in PEM format.
+    /// Creates a self-signed CA certificate, in PEM format.
     pub(crate) fn certificate_pem(&self) -> Result<String> {
         Ok(self.params.self_signed(&self.key).context("cannot sign the CA's certificate")?.pem())
     }

@@ -1,8 +1,8 @@
-//! `bazaar certs`: a CA for the processes of a configuration.
+//! `bazaar certs`: a CA for the configured processes.
 //!
 //! With TLS, every process needs a certificate that names its role, such as `replica-2`, and the hosts at which others
 //! reach it. This command derives those names from the configuration, so that an operator needs no other tool. It only
-//! writes files. Running processes notice the new files and load them.
+//! writes files. Running processes reload them automatically.
 //!
 //! # How the parts work together
 //!
@@ -19,17 +19,17 @@
 //! # Example: replacing the CA A with B
 //!
 //! ```text
-//! command         ca.pem trusts   the certificates are signed by
-//! init            A                      A
-//! rotate trust    A and B                A
-//! rotate sign     A and B                B
-//! rotate retire   B                      B
+//! command         ca.pem trusts   certificates are signed by
+//! init            A               A
+//! rotate trust    A and B         A
+//! rotate sign     A and B         B
+//! rotate retire   B               B
 //! ```
 //!
-//! A process with the files of one row accepts a process with the files of the next row, and the reverse holds too. So
+//! Processes with the files of adjacent rows accept each other, so
 //! the cluster keeps trading while the operator copies the files of one step to all machines.
 //!
-//! Begin reading at [`run`], and continue with `init` and `renew`.
+//! Start at [`run`], then read `init` and `renew`.
 
 pub(super) mod files;
 pub(super) mod issue;
@@ -59,11 +59,11 @@ pub(super) const DAYS_DEFAULT: u32 = 365;
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar certs init --dir certs                     certificates for the addresses in the configuration
-  bazaar certs init --host shop.example             also valid for this host name
-  bazaar certs show                                 list certificates with their expiry
-  bazaar certs renew                                replace all keys and certificates, keep the CA
-  bazaar certs rotate trust                         begin to replace the CA
+  bazaar certs init --dir certs          issue for the configured addresses
+  bazaar certs init --host shop.example  also valid for this host name
+  bazaar certs show                      list certificates with their expiry
+  bazaar certs renew                     new keys and certificates, same CA
+  bazaar certs rotate trust              start a CA rotation
 
 For several machines, 'bazaar setup' creates and renews the certificates.";
 
@@ -77,7 +77,7 @@ Examples:
   bazaar certs renew --dir certs
   bazaar certs renew --dir certs --host 10.0.0.4    add a host
 
-New certificates are valid for the hosts of the old ones. To drop a host, delete the .pem file of the process first.";
+New certificates are valid for the hosts of the old ones. To drop a host, delete the process's .pem file first.";
 
 const ROTATE_EXAMPLES: &str = "\
 Examples:
@@ -85,7 +85,7 @@ Examples:
   bazaar certs rotate sign --dir certs
   bazaar certs rotate retire --dir certs
 
-After each step, copy the files to all machines, and give the processes ten seconds to load them.";
+After each step, copy the files to all machines and give the processes ten seconds to load them.";
 
 const SHOW_EXAMPLES: &str = "\
 Examples:
@@ -106,10 +106,10 @@ pub enum CertsAction {
     /// Replace all keys and certificates, signed by the same CA.
     #[command(after_help = RENEW_EXAMPLES)]
     Renew(IssueArgs),
-    /// Replace the CA while clients trade, in three steps.
+    /// Rotate the CA in three steps, without downtime.
     #[command(after_help = ROTATE_EXAMPLES)]
     Rotate {
-        /// What to do now.
+        /// Rotation step to run.
         step: rotate::Step,
         #[command(flatten)]
         args: IssueArgs,
@@ -121,7 +121,7 @@ pub enum CertsAction {
 
 #[derive(Debug, Clone, Args)]
 pub struct DirectoryArgs {
-    /// Directory of the keys and certificates.
+    /// Key and certificate directory.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     pub dir: PathBuf,
 }
@@ -158,12 +158,12 @@ impl Subject {
     }
 }
 
-/// Runs `bazaar certs`: creates, renews or lists the certificates, or takes one step of replacing the CA.
+/// Runs `bazaar certs`: creates, renews or lists the certificates, or runs one CA rotation step.
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
         CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
             show::run(context, &args.directory.dir)?;
-            crate::output::terminal::print_note("all certificates exist already; nothing changed");
+            crate::output::terminal::print_note("all certificates already exist; nothing changed");
         }
         CertsAction::Init(args) => context.printer.print(&init(&context.cluster()?, args)?),
         CertsAction::Renew(args) => context.printer.print(&renew(&context.cluster()?, args)?),
@@ -223,7 +223,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     Ok(Issued { has_new_ca: true, ..Issued::new(dir, &subjects) })
 }
 
-/// Replaces the key and the certificate of every subject, and signs with the existing ca.
+/// Replaces the key and the certificate of every subject, and signs with the existing CA.
 fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let key = dir.join(CA_KEY);

@@ -1,4 +1,4 @@
-//! Replaces the CA in three steps. The files from before a step work together with the files from after it, so
+//! Rotates the CA in three steps. The files from before and after each step are compatible, so
 //! the operator can update one machine at a time.
 
 use std::{fs, path::Path};
@@ -13,7 +13,7 @@ use super::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Step {
-    /// Create a new CA, and trust it beside the old one.
+    /// Create a new CA and trust it alongside the old one.
     Trust,
     /// Replace all keys and certificates, signed by the new CA.
     Sign,
@@ -23,7 +23,7 @@ pub enum Step {
 
 impl Step {
     /// Performs this step on the CA's files. `key` is the path of its private key, and `trusted` is the path of
-    /// the CA certificates. An interrupted step can be repeated.
+    /// the CA certificates. An interrupted step can be rerun.
     ///
     /// After [`Self::Sign`], the caller must issue the new certificates and then call [`Self::finish`].
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
@@ -48,16 +48,16 @@ impl Step {
             Self::Sign if next_key.exists() => {
                 ensure!(
                     certificate_of(&Issuer::of_key(&read(&next_key)?)?).is_some(),
-                    "the step 'trust' was interrupted; repeat it"
+                    "the step 'trust' was interrupted; rerun it"
                 );
                 files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
             }
-            // Without `next_key`, signing is either a repetition, or comes too early because only one CA exists.
-            Self::Sign => ensure!(certificates.len() > 1, "there is no new CA; begin with the step 'trust'"),
+            // Without `next_key`, signing is either a rerun or comes too early because only one CA exists.
+            Self::Sign => ensure!(certificates.len() > 1, "there is no new CA; start with the step 'trust'"),
             Self::Retire if next_key.exists() => bail!("the old CA is still in use; run the step 'sign' first"),
             Self::Retire => {
                 let current = certificate_of(&Issuer::of_key(&read(key)?)?);
-                let current = current.with_context(|| format!("{} lacks the current ca", trusted.display()))?;
+                let current = current.with_context(|| format!("{} lacks the current CA", trusted.display()))?;
                 trust(pem::encode_config(current, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))?;
             }
         }
@@ -80,9 +80,12 @@ impl Step {
         match self {
             Self::Trust => "When every process and every client has the new ca.pem, continue with the step 'sign'.",
             Self::Sign => {
-                "When every process has its new certificate, and the status warns of none, continue with the step 'retire'."
+                "When every process has its new certificate and the status shows no certificate warning, continue \
+                 with the step 'retire'."
             }
-            Self::Retire => "Open connections stay. If a key was stolen, restart all processes, one after the other.",
+            Self::Retire => {
+                "Existing connections stay open. If a key was stolen, restart all processes, one at a time."
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Checks all orders in one pass: their numbers have no gaps, their keys are unique, the versions of each stock grow,
-//! and no acknowledged order is lost. Of each order, only a hash of its key stays in memory.
+//! and no acknowledged order is lost. Only a hash of each order's key stays in memory.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,7 +26,7 @@ pub struct OrderAudit {
     last_return: Option<(IdempotencyKey, u64)>,
     highest_versions: BTreeMap<StockName, u64>,
     keys: KeySet,
-    /// The acknowledged orders that the audit has not come across yet.
+    /// The acknowledged orders that the audit has not seen yet.
     records: Records,
     /// The number of acknowledged orders at the start of the audit.
     records_count: usize,
@@ -41,7 +41,7 @@ pub struct OrderAudit {
 }
 
 impl OrderAudit {
-    /// Begins an audit. `records` are the orders that clients saw acknowledged; the audit requires that all of them
+    /// Starts an audit. `records` are the orders that clients saw acknowledged; the audit requires that all of them
     /// exist.
     pub fn new(records: Records) -> Self {
         Self { records_count: records.len(), records, ..Self::default() }
@@ -58,7 +58,7 @@ impl OrderAudit {
             keep(&mut self.gaps, || format!("order {} follows order {}", order.number, self.last_number));
         }
         self.last_number = order.number.max(self.last_number);
-        // The orders of a basket share one key, so only the first is checked for a repeated key. The replicas' audits
+        // The orders of a basket share one key, so only the first is checked for a duplicate key. The replicas' audits
         // verify that these orders are exactly the basket's lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;

@@ -7,12 +7,12 @@
 //! - [`audit`] checks the sequence of orders.
 //! - [`stocks`] adds up all events to rebuild the stocks, and compares all copies of the stocks.
 //!
-//! The check changes nothing, and clients may trade while it runs. So the copies cannot be read at one instant, and the
+//! The check is read-only, and clients may trade while it runs. So the copies cannot be read at one instant, and the
 //! check must compare them at the same point in history. For example, replica 1 reports 100 orders and replica 2
 //! reports 103. The check waits until both have at least 103, and then compares their digests up to order 103, whatever
 //! has been traded since.
 //!
-//! Begin reading at the function `check`, which runs the steps in order.
+//! Start reading at the function `check`, which runs the steps in order.
 
 pub mod audit;
 pub mod replicas;
@@ -59,13 +59,13 @@ const PAGE_RETRY_BUDGET: Duration = Duration::from_secs(30);
 const EXAMPLES: &str = "\
 Examples:
   bazaar check
-  bazaar check --records acknowledged     also look for the orders that 'bazaar workload --records' saved
-  bazaar check --allow-unreachable        ignore replicas that are down";
+  bazaar check --records acknowledged   also verify a workload's recorded orders
+  bazaar check --allow-unreachable      ignore replicas that are down";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CheckArgs {
-    /// File with acknowledged orders that must exist, as written by 'bazaar workload --records'.
+    /// File of acknowledged orders that must exist, as written by 'bazaar workload --records'.
     #[arg(long, value_name = "FILE")]
     pub records: Option<PathBuf>,
     /// Do not fail if some replicas are unreachable.
@@ -73,7 +73,7 @@ pub struct CheckArgs {
     pub allow_unreachable: bool,
 }
 
-/// Runs `bazaar check`: prints the result of every check, and fails if one of them has failed.
+/// Runs `bazaar check`: prints the result of every check, and fails if any failed.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
     let report = CheckReport::new(rows(context, &args).await?);
     context.printer.print(&report);
@@ -105,7 +105,7 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     must_have_access(&context.frontend, &all).await?;
     must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, args.allow_unreachable).await;
-    // A token that is bound to one account sees only that account's events, so what it misses is no fault in the data.
+    // A token that is bound to one account sees only that account's events, so what it misses is not a fault in the data.
     if rows.iter().any(|row| !row.passed) && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
         bail!(CliError::new(Exit::Refused, message));
@@ -135,7 +135,7 @@ fn read_records(path: &Path) -> Result<(Records, Option<String>)> {
     parse_records(&text).with_context(|| format!("invalid records {shown}"))
 }
 
-/// Runs all checks on the replicas that answer, and returns one row for each check.
+/// Runs all checks on the reachable replicas, and returns one row for each check.
 async fn check(
     frontend: &Frontend,
     catalog: &Address,
@@ -173,7 +173,7 @@ async fn check(
     rows
 }
 
-/// Compares all copies of the stocks, and repeats that while a copy that is behind can still catch up. `earlier` has
+/// Compares all copies of the stocks, and retries while a lagging copy can still catch up. `earlier` has
 /// the replicas' stocks from before the first comparison.
 async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Replica], earlier: &Inventories) -> Row {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;

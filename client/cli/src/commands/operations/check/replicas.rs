@@ -1,4 +1,4 @@
-//! Compares the replicas' number of orders and digests, and collects their audits.
+//! Compares the replicas' order counts and digests, and collects their audits.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,7 +20,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// The number of orders of each replica, or why it is unknown.
 pub type OrderCounts = Vec<(ReplicaId, Result<u64>)>;
 
-/// Asks each replica how many orders it has. A corrupt replica counts as one that does not answer.
+/// Asks each replica how many orders it has. A corrupt replica counts as unreachable.
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
         let count = match replica.health().await {
@@ -33,9 +33,9 @@ pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     join_all(counts).await
 }
 
-/// Checks that all replicas have answered. With `allow_unreachable`, one answer is enough.
+/// Checks that all replicas responded. With `allow_unreachable`, one response is enough.
 pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
-    const NAME: &str = "replicas answer";
+    const NAME: &str = "replicas are reachable";
     let unreachable = |(id, count): &(ReplicaId, Result<u64>)| {
         count.as_ref().err().map(|reason| format!("replica {id} is down ({reason})"))
     };
@@ -52,7 +52,7 @@ pub async fn digest_row(replicas: &[Replica], number: u64) -> Row {
     compare_digests(number, &digests.await)
 }
 
-/// Judges the replicas' responses to a request for the digest up to order `number`. The check passes if every replica
+/// Compares the replicas' responses to a request for the digest up to order `number`. The check passes if every replica
 /// has returned that digest, and all digests are equal.
 fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failure>)]) -> Row {
     const NAME: &str = "digests are equal";
@@ -71,8 +71,9 @@ fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failur
         let all: Vec<String> = found.iter().map(|(id, digest)| format!("replica {id}: {digest}")).collect();
         problems.push(format!("the digests up to order {number} differ ({})", all.join(", ")));
     }
-    let shown = found.first().map_or("no replica", |(_, digest)| digest.as_str());
-    Row::of(NAME, &problems, format!("up to order {number}: {shown}"))
+    let shown = found.first().map_or("none", |(_, digest)| digest.as_str());
+    // Matching digests are abbreviated; differing ones are listed in full above.
+    Row::of(NAME, &problems, format!("{shown:.8} at order {number}"))
 }
 
 /// Checks that every replica reaches at least `most` orders within `timeout`. It does not require equal counts, because
@@ -94,7 +95,7 @@ pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) 
     }
 }
 
-/// Lets each replica verify its baskets, holds, returns and positions. Returns one row for each invariant.
+/// Has each replica verify its baskets, holds, returns and positions. Returns one row for each invariant.
 pub async fn audit_rows(replicas: &[Replica]) -> Vec<Row> {
     // `findings` has, for each invariant, the highest number of items that a replica has checked, and the problems that
     // all replicas have found.

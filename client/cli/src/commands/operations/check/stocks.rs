@@ -54,7 +54,7 @@ pub struct Rebuilt<'a> {
 }
 
 impl<'a> Rebuilt<'a> {
-    /// Begins with no events. A replica that has no events yet is compared at once.
+    /// Starts with no events. A replica that has no events yet is compared at once.
     pub fn new(inventories: &'a Inventories) -> Self {
         let mut rebuilt = Self { inventories, sums: BTreeMap::new(), last_number: 0, problems: Vec::new() };
         rebuilt.compare();
@@ -108,7 +108,7 @@ impl<'a> Rebuilt<'a> {
             }
         }
         if self.inventories.is_empty() {
-            self.problems.push("no replica answers".into());
+            self.problems.push("no replica is reachable".into());
         }
         if self.last_number < self.needed() {
             self.problems.push(format!(
@@ -202,7 +202,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
         problems.extend(difference.or(unknown));
     }
     let passed = format!("{} copies", copies.replicas.len() + 2);
-    Row::of("replicas, catalog and frontend agree on all stocks", &problems, passed)
+    Row::of("replicas, catalog, frontend agree on stocks", &problems, passed)
 }
 
 /// Describes a copy of a stock for an error message, such as `7 + 2 held at version 5`, or `none` if there is no copy.
@@ -308,7 +308,7 @@ mod tests {
         let copies = StockCopies { catalog: Ok(vec![]), frontend: Ok(vec![]), ..shown.clone() };
         assert!(failed(&copies, &events()).is_empty());
         assert_eq!(failed(&copies, &events()[..3]), [REBUILT]);
-        assert_eq!(failed(&shown, &events()), ["replicas, catalog and frontend agree on all stocks"]);
+        assert_eq!(failed(&shown, &events()), ["replicas, catalog, frontend agree on stocks"]);
     }
 
     #[test]

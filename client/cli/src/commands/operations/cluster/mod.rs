@@ -1,12 +1,12 @@
-//! `bazaar cluster`: runs all processes of the configuration on this machine.
+//! `bazaar cluster`: runs all configured processes on this machine.
 //!
-//! This directory has the subcommands and their output. The mechanics of finding, starting and signalling processes are in
-//! [`crate::local_cluster`]. Begin reading at [`run`], which leads to every subcommand. The longer ones have their own
-//! files: `start`, `secure` for `start --secure`, and `replace`.
+//! This module contains the subcommands and their output. The mechanics of finding, starting and signalling processes
+//! are in [`crate::local_cluster`]. Start at [`run`], which dispatches every subcommand. The longer ones have
+//! their own files: `start`, `secure` for `start --secure`, and `replace`.
 //!
-//! A subcommand that restarts a process checks all that it can before it stops anything. For example, if the
-//! configuration has a typing error, `bazaar cluster restart` reports the error and leaves the cluster running. And if
-//! `start` fails, it stops the processes that it has started, and no others.
+//! A subcommand that restarts a process validates what it can before it stops anything. For example, if the
+//! configuration has a typo, `bazaar cluster restart` reports the error and leaves the cluster running. If `start`
+//! fails, it stops only the processes it started.
 
 mod replace;
 mod secure;
@@ -83,19 +83,19 @@ enum ClusterCommand {
     },
     /// Resume a paused process (SIGCONT). For a replica, show how it catches up.
     #[command(
-        after_help = "Examples:\n  bazaar cluster resume 3\n  bazaar cluster resume leader     after 'pause leader': the paused replica"
+        after_help = "Examples:\n  bazaar cluster resume 3\n  bazaar cluster resume leader   after 'pause leader': the paused replica"
     )]
     Resume {
         #[arg(help = format!("The process: {TARGETS}"))]
         name: Target,
     },
-    /// Cut a replica off from the other replicas. It keeps running, and clients can still reach it.
+    /// Partition a replica from the other replicas. It keeps running, and clients can still reach it.
     #[command(after_help = "Examples:\n  bazaar cluster isolate leader\n  bazaar cluster isolate 2")]
     Isolate {
-        /// Number of the replica, or leader.
+        /// Replica ID, or leader.
         name: Target,
     },
-    /// Reconnect all isolated replicas, and show how they catch up.
+    /// Reconnect all isolated replicas and show how they catch up.
     #[command(after_help = "Examples:\n  bazaar cluster heal")]
     Heal,
     /// Replace the log of each running replica with a snapshot. A replica that is down and has missed entries then
@@ -104,24 +104,24 @@ enum ClusterCommand {
     Compact,
     /// Restart all processes, or one, and wait until they are ready. For one replica, show how it catches up.
     #[command(
-        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader     after 'kill leader': \
+        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader   after 'kill leader': \
                             the killed replica"
     )]
     Restart {
         #[arg(help = format!("The process: {TARGETS} [default: all]"))]
         name: Option<Target>,
     },
-    /// Stop all processes, and delete all orders, stocks and logs. Asks first.
+    /// Stop all processes and delete all orders, stocks and logs. Asks for confirmation.
     #[command(after_help = "Examples:\n  bazaar cluster reset\n  bazaar cluster reset --yes")]
     Reset {
-        /// Delete without asking.
+        /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
     },
     /// Replace a replica whose data is corrupt or lost, and keep its old data directory.
     #[command(after_help = "Examples:\n  bazaar cluster replace 3")]
     Replace {
-        /// Number of the replica, or leader.
+        /// Replica ID, or leader.
         name: Target,
     },
     /// Print the log of a process.
@@ -135,7 +135,7 @@ enum ClusterCommand {
     },
 }
 
-/// A report that is only one sentence, which says what the command has done.
+/// A one-sentence report of what the command did.
 #[derive(Debug, Serialize)]
 struct Done {
     done: String,
@@ -186,11 +186,11 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
     }
 }
 
-/// The report of a command that has acted on one process.
+/// The report of a command that acted on one process.
 #[derive(Debug, Serialize)]
 struct Acted {
     done: String,
-    /// The steps of the election or the catch-up that the command has caused.
+    /// The steps of the election or the catch-up that the command caused.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     steps: Vec<election::Line>,
     /// Why the cluster accepts no trades now, or why a replica has not caught up.
@@ -205,8 +205,8 @@ impl Report for Acted {
     }
 }
 
-/// Kills, pauses or otherwise acts on one process, and prints the result. After the fault of a replica, it also prints
-/// what the others did about it, and how to undo it. After the return of one, it prints the catch-up.
+/// Kills, pauses or otherwise acts on one process, and prints the result. After a replica fault, also prints how the
+/// others reacted and how to undo it. When a replica rejoins, prints its catch-up.
 async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
@@ -391,7 +391,7 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     verdict
 }
 
-/// Prints the log of a process by executing `tail` in place of this program. It returns only if that fails.
+/// Prints the log of a process by executing `tail` in place of this process. It returns only if that fails.
 fn logs(cluster: &LocalCluster, name: Name, follow: bool) -> Result<()> {
     let log = cluster.directory.log_file(name);
     ensure!(log.exists(), "{name} was never started in {}", cluster.data().display());

@@ -30,7 +30,7 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
     let lock = directory.lock().await?;
     // If the replica already waits with an empty directory, an earlier replacement was interrupted. Then skip the
-    // restart, and continue with the change of the members.
+    // restart, and continue with the membership change.
     if !is_joining(context, &config, id).await {
         members::must_be_expendable(context, id).await?;
         restart_empty(cluster, name, &config).await?;
@@ -52,7 +52,7 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
         directory.stop(&process).await?;
     }
     let moved = backup.map(DirectoryMove::run).transpose();
-    // Start the replica even if the move has failed. It then continues with its old data.
+    // Start the replica even if the move failed. It then continues with its old data.
     server.launch(directory).await?;
     if let Some(old) = moved? {
         print_note(&format!("moved the old data of {name} to {}; delete it when you no longer need it", old.display()));
@@ -73,7 +73,7 @@ async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterCon
     Ok(())
 }
 
-/// A planned move of a data directory, from its place to a new name beside it, such as `replica-3.replaced-1`.
+/// A planned rename of a data directory to a sibling, such as `replica-3.replaced-1`.
 #[derive(Debug)]
 struct DirectoryMove {
     from: PathBuf,

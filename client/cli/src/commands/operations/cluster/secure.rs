@@ -23,12 +23,12 @@ use crate::{
 pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
 
 /// Makes sure that `directory` has the credentials of a secure local cluster. The CA and the token are
-/// created only once. The certificates are issued again at every call, because the configuration may have gained a
+/// created only once. The certificates are reissued on every call, because the configuration may have gained a
 /// replica or a host.
 pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
     if !directory.exists() {
-        // Fill a temporary directory and then rename it. So an interrupted start leaves no incomplete credentials, and can
-        // be repeated.
+        // Fill a temporary directory and then rename it, so that an interrupted start leaves no incomplete credentials
+        // and can be rerun.
         let draft = directory.with_extension("new");
         let _ = fs::remove_dir_all(&draft);
         files::create_private_dir(&draft)?;

@@ -30,10 +30,10 @@ const UNLISTED_SHOWN_MAX: usize = 10;
 #[command(after_help = "Examples:\n  bazaar cluster start\n  bazaar cluster start --frontends 3\n  \
                         bazaar cluster start --data /tmp/b --config b.toml")]
 pub(super) struct StartArgs {
-    /// Number of frontends. The ports of each are 100 above those of the previous one [default: as at the last start, or 1].
+    /// Number of frontends. Each uses ports 100 above the previous one's [default: same as the last start, or 1].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: Option<u16>,
-    /// Use TLS, and require a token. Creates the certificates, and a token that may trade, manage stocks and administer
+    /// Use TLS and require a token. Creates certificates and a token that may trade, manage stocks and administer
     /// the cluster. The cluster stays secure until it is reset.
     #[arg(long)]
     secure: bool,
@@ -192,7 +192,7 @@ fn prepare_credentials(cluster: &LocalCluster, config: &ClusterConfig, args: &St
     secure::prepare(&cluster.directory.credentials(), config)
 }
 
-/// Prints a note if running processes were started with a configuration or a program that has changed since.
+/// Prints a note if running processes were started with a configuration or binary that has changed since.
 fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<Name, Running>) -> Result<()> {
     let mut outdated = Vec::new();
     for server in servers {
@@ -204,7 +204,7 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     }
     if !outdated.is_empty() {
         terminal::print_note(&format!(
-            "the configuration or the program has changed since the start of {}; apply the change with: {}",
+            "the configuration or binary has changed since {} started; apply the change with: {}",
             outdated.join(", "),
             hint::command("cluster restart")
         ));
@@ -251,7 +251,7 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     let stocks = text.ok().and_then(|text| parse_stocks(&text).ok()).unwrap_or_default();
     let Ok(replica) = config.replica(leader) else { return Vec::new() };
     let Ok(inventory) = Replica::new(replica, context.frontend.caller()).inventory().await else { return Vec::new() };
-    // The inventory includes removed stocks. They count as known, because somebody has removed them on purpose.
+    // The inventory includes removed stocks. They count as known, because they were removed on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
     unlisted.take(UNLISTED_SHOWN_MAX).map(|listing| hint::change_stock(listing).to_string()).collect()

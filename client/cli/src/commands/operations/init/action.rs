@@ -16,13 +16,13 @@ pub(super) enum InitAction {
     /// A cluster exists already. If its creation was interrupted, complete it.
     Finish {
         cluster_id: String,
-        /// The initial members that have stored the plan but have not begun to run it.
+        /// The initial members that have stored the plan but have not started it.
         unfinished: Option<Unfinished>,
         /// Replicas that belong to no cluster and lack this cluster's plan, because they got a new data directory
         /// later.
         outsiders: Vec<ReplicaId>,
     },
-    /// A replica does not answer, and it might belong to a cluster. Ask again later. The text names that replica.
+    /// A replica does not respond, and it might belong to a cluster. Ask again later. The text names that replica.
     Wait(String),
     /// The replicas are empty, but the catalog or a frontend remembers a cluster, so a new one must not be created. If
     /// that process has just been stopped, the replicas need a moment to notice it.
@@ -40,7 +40,7 @@ pub(super) struct Unfinished {
 
 /// Decides what `bazaar init` should do. `views` has the response of each of the `replicas`, in the same order.
 pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> InitAction {
-    let answered: Vec<&BootstrapView> = views.iter().flatten().collect();
+    let responded: Vec<&BootstrapView> = views.iter().flatten().collect();
     for (replica, view) in replicas.iter().zip(views) {
         if let Ok(view) = view
             && view.id != replica.id
@@ -51,32 +51,32 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
             ));
         }
     }
-    if let Some(cluster_id) = answered.iter().find_map(|view| view.cluster_id.as_ref()) {
-        return finish(cluster_id, &answered);
+    if let Some(cluster_id) = responded.iter().find_map(|view| view.cluster_id.as_ref()) {
+        return finish(cluster_id, &responded);
     }
     for (replica, view) in replicas.iter().zip(views) {
         if let Err(failure) = view {
             return InitAction::Wait(format!(
-                "replica {} does not answer at {} ({failure})",
+                "replica {} does not respond at {} ({failure})",
                 replica.id, replica.admin
             ));
         }
     }
-    if let Some(expected) = answered.iter().find_map(|view| view.expected_cluster_id.as_ref()) {
+    if let Some(expected) = responded.iter().find_map(|view| view.expected_cluster_id.as_ref()) {
         return InitAction::Refuse(format!(
             "the replicas are empty, but cluster {expected} has run here, and a new one would sell its stocks again; \
              {LOST_CLUSTER_HINT}"
         ));
     }
-    match answered.iter().find_map(|view| view.prepared.as_ref()) {
-        Some(plan) => resume(plan, &answered),
-        None => InitAction::Create(new_plan(replicas, &answered)),
+    match responded.iter().find_map(|view| view.prepared.as_ref()) {
+        Some(plan) => resume(plan, &responded),
+        None => InitAction::Create(new_plan(replicas, &responded)),
     }
 }
 
 /// Decides what is left to do when at least one replica already belongs to the cluster `cluster_id`.
-fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
-    let other = answered.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
+fn finish(cluster_id: &str, responded: &[&BootstrapView]) -> InitAction {
+    let other = responded.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
     if let Some(other) = other {
         return InitAction::Fail(format!(
             "the replicas belong to different clusters, {cluster_id} and {other}; start all of them with the data \
@@ -86,7 +86,7 @@ fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
     // `prepared` returns a replica's stored plan if that plan is for this cluster. `waiting` lists the replicas that
     // belong to no cluster yet. Those with the plan must still begin, and the others are outsiders.
     let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == cluster_id);
-    let waiting = || answered.iter().filter(|view| view.cluster_id.is_none());
+    let waiting = || responded.iter().filter(|view| view.cluster_id.is_none());
     let unfinished = waiting().find_map(|view| prepared(view)).map(|plan| Unfinished {
         ids: waiting().filter(|view| view.prepared.as_ref() == Some(&plan)).map(|view| view.id).collect(),
         plan,
@@ -96,15 +96,15 @@ fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
 }
 
 /// Handles a plan that an interrupted `bazaar init` has stored, but that no replica has begun. The plan is used again,
-/// unless a replica has since got another data directory or has stored another plan.
-fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
+/// unless a replica has since received a new data directory or stored another plan.
+fn resume(plan: &BootstrapPlan, responded: &[&BootstrapView]) -> InitAction {
     let fits = |view: &&&BootstrapView| {
         plan.names(view.id, view.incarnation) && view.prepared.as_ref().is_none_or(|prepared| prepared == plan)
     };
-    match answered.iter().find(|view| !fits(view)) {
+    match responded.iter().find(|view| !fits(view)) {
         None => InitAction::Create(plan.clone()),
         Some(view) => InitAction::Fail(format!(
-            "replica {} got another data directory after {init} was interrupted; empty the data directories of all \
+            "replica {} got a new data directory after {init} was interrupted; empty the data directories of all \
              replicas, which have no data yet, and run {init} again",
             view.id,
             init = hint::quoted("init")
@@ -114,8 +114,8 @@ fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
 
 /// Makes the plan for a new cluster. Its id is computed from the replicas' incarnations, the random numbers of their
 /// data directories. So two `bazaar init` commands that run at the same time arrive at the same plan.
-fn new_plan(replicas: &[ReplicaConfig], answered: &[&BootstrapView]) -> BootstrapPlan {
-    let id = answered.iter().fold(0_u64, |id, view| id.rotate_left(16) ^ view.incarnation);
+fn new_plan(replicas: &[ReplicaConfig], responded: &[&BootstrapView]) -> BootstrapPlan {
+    let id = responded.iter().fold(0_u64, |id, view| id.rotate_left(16) ^ view.incarnation);
     let member = |(replica, view): (&ReplicaConfig, &&BootstrapView)| InitialMember {
         id: replica.id,
         incarnation: view.incarnation,
@@ -125,7 +125,7 @@ fn new_plan(replicas: &[ReplicaConfig], answered: &[&BootstrapView]) -> Bootstra
     };
     BootstrapPlan {
         cluster_id: format!("bazaar-{id:016x}"),
-        members: replicas.iter().zip(answered).map(member).collect(),
+        members: replicas.iter().zip(responded).map(member).collect(),
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
     fn no_cluster_is_created_while_a_replica_is_silent() {
         let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused(String::new()))]);
         assert!(
-            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 does not answer at o3:3")),
+            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 does not respond at o3:3")),
             "{action:?}"
         );
     }

@@ -5,13 +5,13 @@
 //! *prepare*, every replica stores the plan: the cluster's id and its members. In *begin*, the replicas start Raft with
 //! that plan.
 //!
-//! The command can be repeated at any time. It never changes an existing cluster. It also refuses to create one while
+//! The command is idempotent and never changes an existing cluster. It also refuses to create one while
 //! the catalog or a frontend remembers an earlier cluster, whose stocks would be sold a second time (ADR 0027).
 //!
 //! For example, the command is interrupted after replica 1 has begun. The next run finds that a cluster exists, and
 //! that replicas 2 and 3 have stored its plan. So it only tells these two to begin.
 //!
-//! Begin reading at `choose` in `action.rs`, which does no I/O.
+//! Start at `choose` in `action.rs`, which does no I/O.
 
 mod action;
 
@@ -41,7 +41,7 @@ use crate::{
 };
 
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the replicas must have been answering before `init` trusts what they say about an earlier cluster. Within
+/// How long the replicas must have been responding before `init` trusts what they say about an earlier cluster. Within
 /// this time, a replica hears from the catalog and the frontends that run, and forgets those that have stopped.
 const OBSERVER_TIME: Duration = Duration::from_secs(4);
 
@@ -52,7 +52,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 30,
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     wait_s: u64,
-    /// For scripts that run at every start: create a cluster only when the catalog runs and has never known one.
+    /// For scripts that run at every start: create a cluster only if the catalog is running and has never seen one.
     #[arg(long)]
     unattended: bool,
 }
@@ -90,16 +90,16 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     let replicas = Replica::all(&config, context.frontend.caller());
     let deadline = Instant::now() + Duration::from_secs(args.wait_s);
     let mut last_note = String::new();
-    let mut all_answer_since = None;
+    let mut all_respond_since = None;
     loop {
         let views = join_all(replicas.iter().map(Replica::bootstrap_state)).await;
         must_be_permitted(&views)?;
         if views.iter().all(Result::is_ok) {
-            all_answer_since.get_or_insert_with(Instant::now);
+            all_respond_since.get_or_insert_with(Instant::now);
         } else {
-            all_answer_since = None;
+            all_respond_since = None;
         }
-        let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > OBSERVER_TIME);
+        let has_waited = all_respond_since.is_some_and(|since| since.elapsed() > OBSERVER_TIME);
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
         let action = choose(&config.replicas, &views);
         // A decision that depends on whether a cluster has run here is uncertain until the replicas have had time to
@@ -180,7 +180,7 @@ async fn run_action(replicas: &[Replica], action: InitAction) -> Result<InitRepo
     }
 }
 
-/// Sends one step of creating a cluster to these replicas in parallel. Fails if any of them does.
+/// Sends one bootstrap step to these replicas in parallel. Fails if any of them does.
 async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<()> {
     let responses = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
     let failed = replicas.iter().zip(responses).find_map(|(replica, response)| Some((replica.id, response.err()?)));

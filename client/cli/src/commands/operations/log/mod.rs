@@ -5,8 +5,8 @@
 //! appended entry 42 in term 3, while the others have committed a different entry 42 in term 4. The old leader's entry
 //! is shown as `conflicting`.
 //!
-//! Begin reading at [`run`], which chooses between three modes. `show` prints a part of the log once. `follow` keeps
-//! printing, and shows only committed entries. With `--data`, the replica's program reads the files of a stopped
+//! Start at [`run`], which chooses between three modes. `show` prints a part of the log once. `follow` keeps
+//! printing, and shows only committed entries. With `--data`, the replica binary reads the files of a stopped
 //! replica. `text` formats the entries for all three.
 
 mod follow;
@@ -54,21 +54,23 @@ Examples:
   bazaar log --follow --output json          one JSON object per line
   bazaar log --data data/replica-1           read the log of a stopped replica
 
-The log holds all requests, also retries and rejected ones; only 'bazaar orders' shows what was traded.
+The log holds all requests, including retries and rejected ones; only 'bazaar orders' shows what was traded.
 
-STATE says what has become of an entry, according to all replicas that answer:
+STATE is the entry's outcome, according to all responding replicas:
   committed    a majority has stored it, and it can never be lost
-  uncommitted  no replica knows it to be committed; a new leader may overwrite it
-  conflicting  it contradicts the committed log, and will be overwritten
+  uncommitted  not known to be committed; a new leader may overwrite it
+  conflicting  it contradicts the committed log and will be overwritten
   unknown      the other replicas have purged this part of their logs
 
---follow shows only committed entries. If a replica stops answering, it continues with another, unless --replica is given.
---data asks no other replica, and also shows the vote. If entries are unreadable, it lists them and exits with code 1.";
+--follow shows only committed entries. If a replica stops responding, it switches to another, unless --replica is \
+given.
+
+--data contacts no other replica and also shows the vote. If entries are unreadable, it lists them and exits with code 1.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct LogArgs {
-    /// Number of the replica [default: the leader, or another replica that answers].
+    /// Replica ID [default: the leader, or another replica that responds].
     #[arg(long, value_name = "ID")]
     pub replica: Option<ReplicaId>,
     /// Show entries after this log index [default: the newest entries].
@@ -100,7 +102,7 @@ struct LogReport {
 struct JudgedEntry {
     #[serde(flatten)]
     entry: EntryView,
-    /// Whether the entry is committed, judged by the logs of all replicas that answer.
+    /// Whether the entry is committed, judged by the logs of all replicas that respond.
     state: EntryState,
 }
 
@@ -173,7 +175,7 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
     let unreadable = log.unreadable();
     ensure!(
         unreadable == 0,
-        "cannot read {unreadable} of the entries; if a newer program wrote them, use that; otherwise replace this \
+        "cannot read {unreadable} of the entries; if a newer release wrote them, use that; otherwise replace this \
          replica, see {}",
         hint::help("members replace").quoted()
     );
@@ -234,16 +236,16 @@ async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedE
 async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
     let healths = join_all(candidates.iter().map(Replica::health)).await;
     must_be_permitted(&healths)?;
-    let mut answered = Vec::new();
+    let mut responded = Vec::new();
     let mut down = Vec::new();
     for (replica, health) in candidates.iter().zip(healths) {
         match health {
-            Ok(health) => answered.push((replica, health)),
+            Ok(health) => responded.push((replica, health)),
             Err(failure) => down.push(format!("replica {}: {failure}", replica.id)),
         }
     }
-    answered.into_iter().max_by_key(|(_, health)| rank(health)).ok_or_else(|| {
-        let message = format!("no replica answers ({}); start the cluster, or check --config", down.join(", "));
+    responded.into_iter().max_by_key(|(_, health)| rank(health)).ok_or_else(|| {
+        let message = format!("no replica responds ({}); start the cluster, or check --config", down.join(", "));
         CliError::new(Exit::Unavailable, message).into()
     })
 }

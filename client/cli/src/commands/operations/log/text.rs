@@ -65,7 +65,7 @@ fn item_text(item: &Value) -> String {
     }
 }
 
-/// Describes a change of the members, or returns `None` if the item is something else.
+/// Describes a membership change, or returns `None` if the item is something else.
 fn membership_text(item: &Value) -> Option<String> {
     let voters: Vec<String> = item.get("voters")?.as_array()?.iter().map(ToString::to_string).collect();
     Some(format!("voters {}", voters.join(", ")))

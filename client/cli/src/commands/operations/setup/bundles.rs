@@ -1,4 +1,4 @@
-//! Derives the bundles of the hosts, and all certificates, from the operator's files.
+//! Derives the host bundles and all certificates from the operator's files.
 
 use std::{
     collections::BTreeSet,
@@ -36,7 +36,7 @@ use crate::{
 pub(super) const OPERATOR: &str = "operator";
 /// The name of the bundle for Prometheus.
 pub(super) const MONITOR: &str = "monitor";
-/// The script with which the operator installs and restores.
+/// The operator's install and restore script.
 pub(super) const DEPLOY: &str = "deploy";
 pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
@@ -54,7 +54,7 @@ pub(super) struct Bundle {
     pub(super) dir: PathBuf,
 }
 
-/// Everything from which the bundles are made: the CA and the operator's files, all validated.
+/// The inputs to the bundles: the CA and the operator's files, all validated.
 pub(super) struct Materials {
     dir: PathBuf,
     issuer: Issuer,
@@ -166,7 +166,7 @@ impl Materials {
         Ok(revisions)
     }
 
-    /// One line of the file `hosts`: the id, the host, and the URLs of its processes. That of the replica comes first.
+    /// One line of the file `hosts`: the id, the host, and the URLs of its processes. The replica's comes first.
     fn hosts_line(&self, replica: &ReplicaConfig, Bundle { id, host, .. }: &Bundle) -> String {
         let catalog = Some(&self.config.catalog.service).filter(|catalog| catalog.host() == replica.service.host());
         let ports =
@@ -182,7 +182,8 @@ impl Materials {
         let copy = |name: &str| self.copy(name, dir);
         let has_catalog = self.config.catalog.service.host() == replica.service.host();
         let names = [replica.service.host(), &bundle.host];
-        // A running process gives up no name of its certificate. The install script restarts it if this line changes.
+        // A running process never drops a name from its certificate. The install script restarts it if this line
+        // changes.
         let named = format!("# The certificates are for {}.\n", names.join(" and "));
         let mut files = vec![
             copy(CONFIG)?,
@@ -193,7 +194,7 @@ impl Materials {
         ];
         files.extend(self.credentials(dir, Identity::Replica(replica.id), &names)?);
 
-        // Programs on the host itself reach its frontend through loopback, so the certificate needs those names too.
+        // Clients on the host itself reach its frontend through loopback, so the certificate needs those names too.
         let mut frontend_names = [&names[..], &["localhost", "127.0.0.1", "::1"]].concat();
         frontend_names.extend(self.config.frontend.public_name.as_deref());
         files.extend(self.credentials(dir, Identity::Frontend, &frontend_names)?);

@@ -8,25 +8,29 @@ usage: $0 install [PACKAGE.deb] [N...]
        $0 restore BACKUP [--discard-orders CLUSTER]
        $0 restore DIRECTORY... [--discard-orders CLUSTER]
 
-install   Writes the bundles again from the files in $bundles/operator, which also renews the certificates. Then it
-          installs them on one host after the other, with the package if you name one. N selects hosts by their numbers.
-          It never restarts a replica that the quorum needs.
-restore   Replaces the cluster with a new one that has the orders of a backup, or of the data directories of stopped
-          replicas. Each host keeps its old data under a name like /var/lib/bazaar/replica-1.~1~.
-          If acknowledged orders would be lost, it stops no replica, and says which --discard-orders to add at the end.
+install   Regenerates the bundles, renewing the certificates, from the files in
+          $bundles/operator. Then installs them one host at a time, with the
+          package if given. N selects hosts by number. Never restarts a replica
+          that the quorum needs.
+restore   Replaces the cluster with a new one built from a backup, or from the
+          data directories of stopped replicas. Each host keeps its old data
+          under a name like /var/lib/bazaar/replica-1.~1~. If acknowledged
+          orders would be lost, it stops no replica and prints the
+          --discard-orders flag to append.
 
-Both stop at the first failure, and say which hosts are done. Then run the same command again, unless the restore has
-said 'succeeded'. A restore goes on without unreachable hosts, as long as a majority is left. If one replica fails
-to start, it still starts the others.
+Both stop at the first failure and report which hosts are done. Then rerun the
+command, unless the restore printed 'succeeded'. A restore skips unreachable
+hosts as long as a majority remains. If one replica fails to start, it still
+starts the others.
 TEXT
 }
 
 bundles=$(dirname "$0")
 config=$bundles/operator/cluster.toml
 data=/var/lib/bazaar
-# The directory on each host, below the home directory, through which files pass.
+# The staging directory on each host, relative to the home directory.
 stage=.bazaar-deploy
-# The settings of the shell could select another cluster than that of these bundles.
+# Environment variables could select a different cluster.
 for name in ${!BAZAAR_*}; do unset "$name"; done
 
 operator() { bazaar --config "$config" "$@"; }
@@ -76,7 +80,7 @@ can_spare_replica() {
   done
 }
 
-# Usage: on_each WHAT STEP ID... Runs the function STEP for one host after the other. WHAT is for the report.
+# Usage: on_each WHAT STEP ID... Runs the function STEP on each host in turn. WHAT is for the report.
 on_each() {
   what=$1 finished=() remaining=("${@:3}")
   for id in "${@:3}"; do
@@ -96,7 +100,7 @@ on_majority() {
 }
 
 try_step() {
-  # Inside a condition, the step would go on after an error.
+  # Inside a condition, the step would continue after an error.
   set +e
   (set -e; $step)
   local code=$?
@@ -114,7 +118,7 @@ report() {
   local code=$?
   [ -z "$unpacked" ] || rm -rf "$unpacked"
   [ $code != 0 ] && [ ${#remaining[@]} -gt 0 ] || return 0
-  echo "error: the step '$what' has failed on host $id (${names[id]})" >&2
+  echo "error: the step '$what' failed on host $id (${names[id]})" >&2
   echo "hosts that are done with it: ${finished[*]:-none}; not done: ${remaining[*]}" >&2
   echo "$after_failure" >&2
 }
@@ -175,10 +179,10 @@ install() {
   [ $# -gt 0 ] || set -- "${ids[@]}"
   for id in "${ids[@]}"; do survey_host; done
   if [ -n "$package" ]; then
-    after_failure="Repair the cause, and run the command again. If the package is at fault, install the previous one on the hosts
-that have got it, beginning with the one that is down: $0 install PREVIOUS.deb N"
+    after_failure="Fix the cause and run the command again. If the package is at fault, install the previous one on the hosts
+that received it, starting with the one that is down: $0 install PREVIOUS.deb N"
   else
-    after_failure="Run the command again. To go on without this host, name the others, as in '$0 install ${ids[-1]}'.
+    after_failure="Run the command again. To continue without this host, name the others, as in '$0 install ${ids[-1]}'.
 Each host keeps its old tokens until it is done."
   fi
   postponed=()
@@ -220,7 +224,7 @@ restore() {
   read_hosts
   # Once a replica has started, it may take trades, which a second restore would lose. So from then on this file says that
   # only the start is left, and on which hosts.
-  # Until then, a repetition begins anew, and its cluster gets another id.
+  # Until then, a rerun starts over with a new cluster id.
   local placed=$bundles/restore-placed begun=$bundles/restore-begun source
   for source; do [ -e "$source" ] || fail "$source is not a file or a directory; see $0 --help"; done
   # Only the contents count, because the operator may fetch the same backup again.
@@ -252,9 +256,9 @@ restore() {
     rm -rf "$unpacked/data"
     if [ "$(count_orders)" != "$orders" ] && ! operator $command --data "$unpacked/data" "${consent[@]}" -- "$@" >/dev/null; then
       on_majority 'start the frontend' start_frontend
-      fail 'clients have traded during the copy; this run has stopped no replica'
+      fail 'clients traded during the copy; this run has stopped no replica'
     fi
-    # No replica may run until all have the new data, or two clusters could give out the same order numbers.
+    # No replica may run until all have the new data, or two clusters could assign the same order numbers.
     rm -f "$placed"
     echo "$source" >"$begun"
     after_failure="The replicas of the hosts that are done cannot start until the restore is finished. Run the command again."
@@ -274,7 +278,7 @@ restore() {
     [[ " ${alive[*]} " = *" $id "* ]] ||
       echo "warning: host $id was unreachable; see \"A machine that missed a restore\" in docs/guides/deploy.md" >&2
   done
-  # This comes first: without the record, nobody must be tempted to repeat the restore.
+  # This comes first: without the record, nobody must be tempted to rerun the restore.
   echo 'succeeded; now read "After a restore" in docs/guides/backup.md'
   rm "$placed"
   sync -f "$bundles"

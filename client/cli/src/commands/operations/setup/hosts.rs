@@ -7,9 +7,9 @@ use rustls::pki_types::DnsName;
 /// A host as the user names it on the command line: `ADDRESS` or `ADDRESS=PUBLIC`.
 #[derive(Debug, Clone)]
 pub(super) struct Host {
-    /// The name or address under which the other hosts reach this host.
+    /// The name or address at which the other hosts reach this host.
     pub(super) address: String,
-    /// The name or address under which clients and operators reach this host, if that is a different one.
+    /// The name or address at which clients and operators reach this host, if that is a different one.
     pub(super) public: Option<String>,
 }
 

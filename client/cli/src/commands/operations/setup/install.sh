@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs this bundle into /etc/bazaar and starts its services. Written by 'bazaar setup'. Safe to run again.
+# Installs this bundle into /etc/bazaar and starts its services. Written by 'bazaar setup'. Idempotent.
 # shellcheck disable=SC2086 # POSIX sh has no arrays, so lists are split into words
 set -eu
 id='@ID@'
@@ -66,7 +66,7 @@ umask 022
 # Prints each certificate of a file as one line.
 ca_certificates() { tr -d '\r\n' <"$1" | sed 's/-----END CERTIFICATE-----/&\n/g'; }
 
-# While the CA is replaced, each step has one in common with the step before.
+# During a CA rotation, each step shares a CA certificate with the previous one.
 for key in /etc/bazaar/certs/replica-*.key; do
   [ -e "$key" ] || continue
   if [ ! -e "certs/${key##*/}" ] ||
@@ -97,7 +97,7 @@ else
   systemctl disable --now bazaar-firewall
 fi
 
-# Running processes load new certificates and tokens by themselves. The need for a restart is kept in a file, because a
+# Running processes load new certificates and tokens automatically. The need for a restart is kept in a file, because a
 # run that was interrupted has already replaced what shows that need.
 needs_restart=/etc/bazaar/needs-restart
 if [ -n "$package" ] || ! cmp -s cluster.toml /etc/bazaar/cluster.toml ||
@@ -105,7 +105,7 @@ if [ -n "$package" ] || ! cmp -s cluster.toml /etc/bazaar/cluster.toml ||
   touch $needs_restart
 fi
 
-# Replaces a file in one step, because processes may read it at any time.
+# Replaces a file atomically, because processes may read it at any time.
 put() {
   install -D --owner="$1" --mode="$2" "$3" "/etc/bazaar/$3.new"
   mv "/etc/bazaar/$3.new" "/etc/bazaar/$3"
@@ -145,6 +145,6 @@ fi
 [ ! -e $needs_restart ] || systemctl restart $other_units
 systemctl start $replica $other_units
 rm -f $needs_restart
-# This is no error, because a restore can need an installation first.
-[ ! -e /var/lib/bazaar/restoring ] || echo "warning: replica $id stays stopped, because a restore is not finished; repeat it" >&2
+# This is not an error, because a restore can need an installation first.
+[ ! -e /var/lib/bazaar/restoring ] || echo "warning: replica $id stays stopped, because a restore is not finished; rerun it" >&2
 echo "installed host $id; read its logs with: journalctl --unit 'bazaar-*'"

@@ -1,4 +1,4 @@
-//! `bazaar setup`: writes all files that a cluster on several machines needs.
+//! `bazaar setup`: writes all files for a multi-machine cluster.
 //!
 //! Every host needs the same configuration, but only its own private keys. So the command writes one directory, called a
 //! *bundle*, for each recipient. For example, `bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3` creates:
@@ -16,8 +16,7 @@
 //! Every run derives the other bundles from these two. The CA's key is in no bundle, so no host can issue
 //! certificates.
 //!
-//! Begin reading at the function `setup`. `bundles.rs` derives the bundles, and `hosts.rs` validates the names of
-//! hosts.
+//! Start at the function `setup`. `bundles.rs` derives the bundles, and `hosts.rs` validates host names.
 
 mod bundles;
 mod hosts;
@@ -59,14 +58,14 @@ use crate::{
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3 --allow 10.0.0.9
-  bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example --allow 203.0.113.0/24
+  bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3 --allow 10.0.0.9,203.0.113.0/24
+  bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example
   bazaar setup --rotate trust
 
-Each host runs a replica and a frontend; the first also runs the catalog. The bundle 'monitor' has a certificate for
-Prometheus, which can only read metrics. Existing keys and tokens stay, except with --rotate.
+Each host runs a replica and a frontend; the first also runs the catalog. The 'monitor' bundle has a certificate for \
+Prometheus, which can only read metrics. Existing keys and tokens are kept, except with --rotate.
 
-The script bundles/deploy installs the bundles, hands out later changes, upgrades and restores. See its --help.";
+The bundles/deploy script installs the bundles, rolls out changes and upgrades, and restores backups. See its --help.";
 
 const SECURITY: &str = r#"[tls]
 ca = "certs/ca.pem"
@@ -80,7 +79,7 @@ tokens = "tokens.toml"
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SetupArgs {
-    /// Name or IP address under which the other hosts reach each host. If clients and operators use another one, add it
+    /// Name or IP address at which the other hosts reach each host. If clients and operators use another one, add it
     /// after '='.
     #[arg(value_name = "HOST[=PUBLIC]")]
     hosts: Vec<Host>,
@@ -88,10 +87,10 @@ pub struct SetupArgs {
     /// hosts [default: no firewall; the ports still require a certificate].
     #[arg(long, value_name = "NETWORK,...", value_delimiter = ',', value_parser = parse_network, requires = "hosts")]
     allow: Vec<String>,
-    /// Directory of the bundles.
+    /// Bundle directory.
     #[arg(long, default_value = "bundles", value_name = "DIR")]
     dir: PathBuf,
-    /// Take one step of replacing the CA and all keys. Install the bundles after each.
+    /// Run one step of rotating the CA and all keys. Install the bundles after each step.
     #[arg(long, value_name = "STEP", conflicts_with = "hosts")]
     rotate: Option<Step>,
 }
@@ -112,7 +111,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     match (is_new, config.exists()) {
         (true, false) => create(args)?,
         (false, true) => {}
-        (true, true) if is_repetition(args, &config) => {}
+        (true, true) if is_rerun(args, &config) => {}
         (true, true) => {
             let next = format!(
                 "edit it and run {} without hosts, or choose another --dir for a new cluster",
@@ -135,9 +134,9 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     Ok(SetupReport { config, deploy: args.dir.join(DEPLOY), ca_key: args.dir.join(CA_KEY), hosts, is_new })
 }
 
-/// Whether the user has repeated the first `bazaar setup`: the operator's existing files are exactly what these
+/// Whether this is a rerun of the first `bazaar setup`: the operator's existing files are exactly what these
 /// arguments would create.
-fn is_repetition(args: &SetupArgs, config: &Path) -> bool {
+fn is_rerun(args: &SetupArgs, config: &Path) -> bool {
     let token = OperatorConfig::beside(config).ok().flatten().and_then(|operator| operator.token);
     let has = |file: &Path, text: String| std::fs::read_to_string(file).is_ok_and(|found| found == text);
     has(config, cluster_toml(&args.hosts))

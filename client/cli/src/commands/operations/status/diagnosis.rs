@@ -1,4 +1,4 @@
-//! Concludes from the responses which processes need the operator, and what the operator should do.
+//! Determines from the responses which processes need attention and what the operator should do.
 
 use bazaar_protocol::{
     ReplicaId,
@@ -15,7 +15,7 @@ use crate::{api::admin::Replica, local_cluster::Name, output::exit::Failure};
 /// What is wrong with a replica that responds.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Fault {
-    /// Another replica runs a newer program.
+    /// Another replica runs a newer release.
     OlderProgram(ReplicaId),
     /// The leader reports this problem, in its own words.
     Reported(String),
@@ -82,7 +82,7 @@ pub(super) fn outages(survey: &Survey) -> Vec<(Name, Outage)> {
 /// Returns the steps that end the `outages`, followed by the steps that remove the `blocker`. `blocker` is the reason
 /// why the cluster accepts no trades, if there is one.
 pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -> Vec<Step> {
-    // If the replicas have no data of a cluster, all other steps would be in vain. So suggest only one step.
+    // If the replicas have no data of a cluster, all other steps are pointless, so suggest only one step.
     match blocker {
         Some(Blocker::NotBootstrapped) => return vec![Step::Init],
         Some(Blocker::LostCluster) => return vec![Step::FindLostCluster],
@@ -106,7 +106,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -
         (Name::Replica(id), Outage::New) => Some(Step::Add(id)),
         (_, Outage::Empty | Outage::New | Outage::Stopped | Outage::NotPermitted) => None,
     }));
-    // An isolation already explains why the replicas do not work together, so it needs no advice to check them.
+    // An isolation already explains why the replicas do not work together, so it needs no hint to check them.
     let is_isolated = !processes_with(outages, &[Outage::Isolated]).is_empty();
     match blocker {
         Some(Blocker::Quorum) if steps.is_empty() => steps.push(Step::Recover),
@@ -142,7 +142,7 @@ pub(super) async fn fault(
     replica: &Replica,
     health: &Health,
 ) -> Option<Fault> {
-    // Check the version first, because an older program can be the reason why the leader does not reach the replica.
+    // Check the version first, because an older release can be the reason why the leader does not reach the replica.
     if healths(&survey.reports).any(|other| other.program_version > health.program_version) {
         return Some(Fault::OlderProgram(replica.id));
     }
@@ -152,7 +152,7 @@ pub(super) async fn fault(
         return None;
     }
     // Prefer the leader's description of the problem, unless the replica is corrupt. In that case the leader knows only
-    // that the replica does not answer, so the replica itself is asked below.
+    // that the replica does not respond, so the replica itself is asked below.
     if !health.is_corrupt()
         && let Some(problem) = survey.member(replica.id).and_then(|member| member.problem.clone())
     {

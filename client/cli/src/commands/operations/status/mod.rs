@@ -1,7 +1,7 @@
-//! `bazaar status`: says whether the cluster accepts trades, what is wrong with it, and what to do next.
+//! `bazaar status`: reports whether the cluster accepts trades, what is wrong with it, and what to do next.
 //!
-//! An operator runs this command when something is broken. So any process may be down, may hang or may refuse our
-//! credentials, and the command must still give a useful report. `bazaar cluster status` shows the same report.
+//! An operator runs this command when something is broken. Any process may be down, hang or reject our credentials, and
+//! the command must still give a useful report. `bazaar cluster status` shows the same report.
 //!
 //! # How the parts work together
 //!
@@ -9,13 +9,13 @@
 //!
 //! 1. `survey.rs` asks the processes. `outage.rs` classifies each failed request, and `frontends.rs` merges the
 //!    frontends that were asked with the frontends that the cluster knows.
-//! 2. [`assess`], which the dashboard uses too, decides the state of the cluster. `diagnosis.rs` adds the faults of
-//!    single replicas and the operator's next steps, as the enums `Fault` and `Step`.
+//! 2. [`assess`], which the dashboard uses too, decides the state of the cluster. `diagnosis.rs` adds per-replica
+//!    faults and the operator's next steps, as the enums `Fault` and `Step`.
 //! 3. When the report is printed, `wording.rs` turns those enums into sentences. This file lays out the tables.
 //!
 //! # Invariants
 //!
-//! - A failed request never fails `collect`. The failure becomes a part of the report.
+//! - A failed request never fails `collect`. The failure becomes part of the report.
 //! - The command succeeds only if the cluster is known to accept trades. A degraded cluster counts as a success.
 //! - No decision depends on the wording of a message.
 //!
@@ -28,7 +28,7 @@
 //! wording     start replica-1, for example with: bazaar cluster start
 //! ```
 //!
-//! Begin reading at `collect`.
+//! Start at `collect`.
 
 mod diagnosis;
 mod frontends;
@@ -115,7 +115,7 @@ pub struct StatusArgs {
     /// comma-separated list.
     #[arg(long = "frontend", value_name = "URL", value_delimiter = ',')]
     pub frontends: Vec<String>,
-    /// Also show the terms and log indexes of the replicas, and a digest of their orders.
+    /// Also show each replica's term, log indexes and order digest.
     #[arg(long)]
     pub wide: bool,
 }
@@ -135,11 +135,11 @@ pub struct StatusReport {
     pub state: ClusterState,
     /// The state with its reasons.
     pub sentence: String,
-    /// The processes that do not answer, as `bazaar cluster` names them.
+    /// The processes that do not respond, as `bazaar cluster` names them.
     pub silent: Vec<Name>,
     /// What the operator should do.
     next_steps: Vec<Step>,
-    /// Warnings, for example about a disk that is almost full. Each begins with the processes that give it.
+    /// Warnings, for example about a disk that is almost full. Each starts with the processes that report it.
     pub warnings: Vec<String>,
     /// The processes that do not accept our credentials.
     #[serde(skip)]

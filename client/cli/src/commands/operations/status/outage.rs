@@ -8,7 +8,7 @@ use crate::output::exit::{Failure, with_hint};
 
 /// How long a killed process may take to exit.
 const EXIT_TIME: Duration = Duration::from_millis(100);
-/// How often a request is repeated after its connection broke.
+/// Maximum number of retries after a broken connection.
 const RETRIES_MAX: usize = 4;
 
 /// Why a process needs the operator.
@@ -16,7 +16,7 @@ const RETRIES_MAX: usize = 4;
 pub(super) enum Outage {
     /// The process refuses connections, so it is not running.
     Stopped,
-    /// The process does not answer: it hangs, or the network is interrupted.
+    /// The process does not respond: it hangs, or the network is interrupted.
     Silent,
     /// `bazaar cluster isolate` has cut the replica off from the other replicas.
     Isolated,
@@ -24,14 +24,14 @@ pub(super) enum Outage {
     Empty,
     /// The replica has an empty data directory, and is not a voter.
     New,
-    /// The replica's data directory belongs to another cluster than the directories of most replicas.
+    /// The replica's data directory belongs to a different cluster from that of most replicas.
     OtherCluster,
     /// The process runs, but the process or this command does not accept the credentials of the other.
     NotPermitted,
 }
 
 impl Outage {
-    /// Returns what a replica's response to the request for its health shows, or `None` if it shows no outage.
+    /// Returns what a replica's health response shows, or `None` if it shows no outage.
     pub(super) fn of_replica(response: &Result<Health, Failure>) -> Option<Self> {
         match response {
             Ok(health) if health.has_no_data() => Some(Self::Empty),
@@ -42,7 +42,7 @@ impl Outage {
     }
 }
 
-/// Sends a request, and repeats it up to [`RETRIES_MAX`] times while the connection breaks.
+/// Sends a request and retries it up to [`RETRIES_MAX`] times while the connection breaks.
 ///
 /// A broken connection does not show what is wrong. The process may just have been killed, and will then refuse the
 /// next connection. Or the process has rejected our certificate so quickly that the HTTP client saw only the closed

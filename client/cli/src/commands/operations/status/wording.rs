@@ -21,11 +21,11 @@ impl fmt::Display for Fault {
     /// Writes the sentence that describes this fault to the operator.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OlderProgram(id) => write!(f, "replica {id} runs an older program than others; upgrade it"),
+            Self::OlderProgram(id) => write!(f, "replica {id} runs an older release than the others; upgrade it"),
             Self::Reported(problem) => f.write_str(problem),
             Self::Repaired(id) => write!(
                 f,
-                "replica {id} was repaired; check its disk, then delete the directories corrupt-N in its data directory"
+                "replica {id} was repaired; check its disk, then delete the corrupt-N subdirectories of its data directory"
             ),
             Self::NotReady(id, failure) => write!(f, "replica {id} is not ready: {failure}"),
         }
@@ -71,7 +71,7 @@ impl fmt::Display for Step {
                 let help = hint::help("recover");
                 write!(f, "too many replicas have no usable data; check that their disks are mounted, or see: {help}")
             }
-            Self::MakeSpace => f.write_str("make space on the disks; trades then resume by themselves"),
+            Self::MakeSpace => f.write_str("free up disk space; trades then resume automatically"),
             Self::CheckReplicas => f.write_str("check the network between the replicas, and their disks"),
             Self::AwaitLeader => write!(f, "if no leader is ready in a few seconds, {}", Self::CheckReplicas),
             Self::CheckFrontend(address) => write!(f, "check frontend {address} and its network"),
@@ -94,7 +94,7 @@ impl Serialize for Step {
     }
 }
 
-/// Returns one line for each distinct warning, which begins with the processes that give the warning. Every replica
+/// Returns one line for each distinct warning, prefixed with the processes that report it. Every replica
 /// passes on the warnings of the frontends and the catalog, so the reports contain duplicates.
 pub(super) fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
     let own = BTreeMap::from([("this command".to_owned(), bazaar_runtime::telemetry::warnings::all())]);

@@ -1,4 +1,4 @@
-//! `bazaar orders --events`: lists all changes of the shop, including holds and changes of stocks.
+//! `bazaar orders --events`: lists all changes to the shop, including holds and stock changes.
 
 use anyhow::Result;
 use bazaar_protocol::api::{OrderView, events::EventView};

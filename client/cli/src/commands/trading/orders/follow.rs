@@ -25,7 +25,7 @@ struct Followed<'a, T> {
     cursor: String,
 }
 
-/// Prints orders or events as they happen, until standard output is closed, `--limit` is reached, or a signal arrives.
+/// Prints orders or events as they happen, until stdout is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
     let start = args.after.clone().map_or(Start::Now, Start::After);
@@ -85,7 +85,7 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
         Ok(())
     };
     until_interrupted(print).await?;
-    // If standard output was closed, we cannot know which order its reader saw last, so we suggest no cursor.
+    // If stdout was closed, we cannot know which order its reader saw last, so we suggest no cursor.
     if context.printer.format == Format::Table && !is_output_closed {
         print_note(&format!("continue with --after {}", feed.cursor()));
     }

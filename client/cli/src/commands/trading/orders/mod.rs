@@ -4,7 +4,7 @@
 //!
 //! Order numbers are unique only within one cluster: after a restore from a backup, the same number can be issued
 //! again. So a position is written as `NUMBER@CLUSTER`. For example, `--follow` ends with `continue with --after
-//! 41@CLUSTER`. A later run with that value prints order 42 next, or notices that another cluster answers.
+//! 41@CLUSTER`. A later run with that value prints order 42 next, or notices that another cluster responds.
 
 mod events;
 mod follow;
@@ -35,27 +35,27 @@ const LIMIT_DEFAULT: u64 = 20;
 const ORDER_EXAMPLES: &str = "\
 Examples:
   bazaar order 1
-  bazaar order --key my-sale-7        find an order or a basket by its idempotency key
+  bazaar order --key my-sale-7   find an order or basket by idempotency key
   bazaar order 1 --output json";
 
 const EXAMPLES: &str = "\
 Examples:
   bazaar orders                              list the newest 20 orders
   bazaar orders --after 0 --limit 100        list the first 100 orders
-  bazaar orders --stock GameStart            list the newest 20 orders of one stock
-  bazaar orders --account ann                list the newest 20 orders of one account
+  bazaar orders --stock GameStart            list the newest 20 for a stock
+  bazaar orders --account ann                list the newest 20 for an account
   bazaar orders --follow                     show new orders until Ctrl-C
   bazaar orders --follow --after 0 --output json
   bazaar orders --events --stock GameStart   explain the quantity of a stock
 
---follow reconnects after a lost connection, and never skips or repeats an order. To continue in a later run, pass the
-last cursor to --after. It has the form NUMBER@CLUSTER, so that a restore from a backup is noticed. --follow prints it
-when it ends, or with JSON output in each order.";
+--follow reconnects automatically and never skips or repeats an order. To resume in a later run, pass the last \
+cursor to --after. The cursor has the form NUMBER@CLUSTER, so a restore from backup is detected. --follow prints it \
+on exit, or with each order in JSON output.";
 
 #[derive(Debug, Args)]
 #[command(after_help = ORDER_EXAMPLES)]
 pub struct OrderArgs {
-    /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
+    /// Order number. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(required_unless_present = "key", conflicts_with = "key", allow_negative_numbers = true)]
     pub number: Option<ClusterNumber>,
     /// Idempotency key of the trade, return or basket.
@@ -82,10 +82,10 @@ pub struct OrdersArgs {
     /// Keep showing new orders until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
-    /// Show all events: also holds and changes of stocks. They have their own numbers, and the list begins with the first.
+    /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first.
     #[arg(long)]
     pub events: bool,
-    /// Begin with the first event at this time, such as 2026-03-01T09:30:00Z.
+    /// Start with the first event at this time, such as 2026-03-01T09:30:00Z.
     #[arg(long, value_name = "TIME", requires = "events", conflicts_with = "follow")]
     pub since: Option<Timestamp>,
 }
@@ -176,7 +176,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
         KeyOutcome::Rejected { rejection } => {
             bail!(refused(&format!("the trade with this key was rejected: {}", rejection.message)))
         }
-        KeyOutcome::Listed { .. } => bail!(refused("this key belongs to a change of a stock, not to an order")),
+        KeyOutcome::Listed { .. } => bail!(refused("this key belongs to a stock change, not to an order")),
     }
     Ok(())
 }

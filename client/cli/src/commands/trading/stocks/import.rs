@@ -51,31 +51,31 @@ Examples:
   bazaar stocks import config/stocks.toml
   bazaar stocks import - --output json
 
-A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are
-optional. Other columns are ignored, and named; '--column max_quantity=' ignores an optional one.
-Prices must look like 1234.50, and are never rounded. The whole file is checked before
-anything changes. If adding is interrupted, run the command again: it continues.
+A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are \
+optional. Other columns are reported and ignored; '--column max_quantity=' ignores an optional one. Prices must look \
+like 1234.50 and are never rounded. The whole file is validated before anything changes. If adding is interrupted, \
+rerun the command to resume.
 
-With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
-maximum. The quantity is a count of the units on hand: with held ones, but without sold ones that wait for
-shipping. If the file has a column on_hand, that is the quantity. What is sold or returned during the import still
-counts. A stock that somebody else counts meanwhile keeps all its values: it is named, and the exit code is 5. Import
-each count only once: a second run puts the units on sale again that were sold since the first.";
+With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a \
+maximum. The quantity is the number of units on hand, including held units but excluding sold units awaiting \
+shipment. An on_hand column, if present, is used as the quantity. Sales and returns during the import still count. \
+A stock that someone else recounts concurrently is reported and left unchanged, and the exit code is 5. Import each \
+count only once: a second run puts the units sold since the first back on sale.";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// TOML file like config/stocks.toml, or CSV with a header; '-' for standard input.
+    /// TOML file like config/stocks.toml, or CSV with a header; '-' for stdin.
     file: PathBuf,
     /// Read a field from a CSV column with another name. Can be repeated.
     #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
     column: Vec<(String, String)>,
-    /// Also give existing stocks the values in the file.
+    /// Also update existing stocks from the file.
     #[arg(long)]
     update: bool,
-    /// Show what would change, and change nothing.
+    /// Show what would change without applying it.
     #[arg(long)]
     dry_run: bool,
-    /// Your own text for the events of these changes, 1 to 64 printable characters.
+    /// Free-form reference for the events of these changes, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     reference: Option<Reference>,
 }
@@ -199,7 +199,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     }
     if !args.dry_run {
         if let Some((name, reason)) = report.rejected.first_key_value() {
-            bail!(invalid(format!("{name}: {reason}; --dry-run names all such stocks")));
+            bail!(invalid(format!("{name}: {reason}; --dry-run lists all such stocks")));
         }
         let work = report.apply(caller, &target, cluster.as_deref(), changes, purpose);
         context.printer.wait_for("all stocks to be imported", work).await?;

@@ -1,8 +1,8 @@
-//! `bazaar stocks`: lists the stocks, and changes them.
+//! `bazaar stocks`: lists the stocks and changes them.
 //!
 //! [`run`] turns each subcommand into one change with an idempotency key, and `import` makes many changes from a file.
-//! A change can take two ways into the log. A user whose token has the scope `manage` sends it to the frontend. An
-//! operator sends it to the catalog, which also works while no frontend runs. `ChangeTarget` chooses the way.
+//! A change reaches the log by one of two paths. A user whose token has the scope `manage` sends it to the frontend. An
+//! operator sends it to the catalog, which also works while no frontend runs. `ChangeTarget` chooses the path.
 
 mod import;
 
@@ -50,9 +50,10 @@ Examples:
   bazaar stocks remove NewCo
   bazaar stocks import stocks.csv
 
-With a token that has the scope manage, changes go to the frontend. Otherwise they go to the catalog, at its address in
-the configuration: with TLS that needs the operator's certificate, and if tokens are required, one with the scope admin.
-A name that begins with '-' goes last, after '--'.";
+If the token has the manage scope, changes go to the frontend. Otherwise they go to the catalog's configured \
+address, which needs the operator's certificate with TLS, and an admin token if tokens are required.
+
+Put a name that starts with '-' last, after '--'.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -66,13 +67,13 @@ enum StocksCommand {
     /// List all stocks. This is the default.
     #[command(after_help = "Examples:\n  bazaar stocks list --prefix Game")]
     List {
-        /// Only stocks whose names begin with this text. Case matters.
+        /// Only stocks whose names start with this prefix (case-sensitive).
         #[arg(long)]
         prefix: Option<String>,
     },
     /// Add a stock.
     #[command(after_help = "Examples:\n  bazaar stocks add NewCo --price 9.99 --quantity 500\n  \
-                            bazaar stocks add Concert --price 49 --quantity 500 --sellers owners --max-per-account 2")]
+                            bazaar stocks add Concert --price 49 --quantity 500 --max-per-account 2")]
     Add {
         /// Name of the stock: 1 to 64 letters, digits, inner spaces or any of . _ - ^ / $ + = : @ &
         #[arg(value_parser = |text: &str| StockName::new(text).and_then(|name| name.check_listable().map(|()| name)))]
@@ -101,7 +102,7 @@ enum StocksCommand {
     },
     /// Add to the units on hand.
     #[command(after_help = "Examples:\n  bazaar stocks restock NewCo 100\n  \
-                            bazaar stocks restock NewCo 100 --key delivery-7      safe to run again: it adds only once")]
+                            bazaar stocks restock NewCo 100 --key delivery-7   safe to retry: adds once")]
     Restock {
         /// Name of the stock.
         name: StockName,
@@ -122,7 +123,8 @@ enum StocksCommand {
         #[command(flatten)]
         update: UpdateArgs,
     },
-    /// Set the price, the quantity or the rules of a stock, in one step.
+    /// Set the price, the quantity or the rules of a stock atomically. Pass at least one value.
+    #[command(override_usage = "bazaar stocks set [OPTIONS] <NAME>")]
     #[command(after_help = "Examples:\n  bazaar stocks set NewCo --on-hand 80 --if-version 12\n  \
                             bazaar stocks set NewCo --sellers nobody --max-per-account none")]
     #[command(group = ArgGroup::new("values").args(&FIELDS[1..]).args(["on_hand", "open"]).required(true).multiple(true))]
@@ -132,14 +134,14 @@ enum StocksCommand {
         /// Price per unit, with at most two decimals.
         #[arg(long, allow_negative_numbers = true)]
         price: Option<Cents>,
-        /// Units on the shelf, with held ones, but without sold ones that wait for shipping.
+        /// Units on the shelf, including held units but excluding sold units awaiting shipment.
         /// If fewer exist than are held, the first to confirm get them.
         #[arg(long, value_name = "QUANTITY", value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true, conflicts_with = "quantity")]
         on_hand: Option<u64>,
         /// Whether clients can buy, sell and hold.
         #[arg(long)]
         open: Option<bool>,
-        /// Quantity that clients can buy now, beside the held units. For a count, use --on-hand.
+        /// Quantity that clients can buy now, excluding held units. For an inventory count, use --on-hand.
         #[arg(long, value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true)]
         quantity: Option<u64>,
         #[command(flatten)]
@@ -155,7 +157,7 @@ enum StocksCommand {
         #[command(flatten)]
         update: UpdateArgs,
     },
-    /// Open a closed stock again.
+    /// Reopen a closed stock.
     #[command(after_help = "Examples:\n  bazaar stocks open NewCo")]
     Open {
         /// Name of the stock.
@@ -171,7 +173,7 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Add all stocks of a file that do not exist yet, and with --update change the others.
+    /// Add new stocks from a file; with --update, also update existing ones.
     #[command(after_help = import::EXAMPLES)]
     Import(import::ImportArgs),
 }
@@ -182,10 +184,10 @@ type Maximum = Option<u64>;
 
 #[derive(Debug, Args)]
 struct RuleArgs {
-    /// Limit of the units on hand, or 'none'. Sells beyond it are rejected.
+    /// Maximum units on hand, or 'none'. Sells beyond it are rejected.
     #[arg(long, value_name = "QUANTITY", value_parser = parse_maximum)]
     max_quantity: Option<Maximum>,
-    /// Who may sell: 'anyone' (the default of a new stock), 'owners' or 'nobody'.
+    /// Who may sell: 'anyone' (the default for a new stock), 'owners' or 'nobody'.
     #[arg(long)]
     sellers: Option<Sellers>,
     /// The most that one account may own and hold together, or 'none'.
@@ -195,7 +197,7 @@ struct RuleArgs {
 
 #[derive(Debug, Args)]
 struct UpdateArgs {
-    /// Change nothing unless the stock still has this version. A restored cluster needs VERSION@CLUSTER.
+    /// Apply the change only if the stock still has this version. A restored cluster needs VERSION@CLUSTER.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<ClusterNumber>,
     #[command(flatten)]
@@ -204,10 +206,10 @@ struct UpdateArgs {
 
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// Idempotency key, 1 to 255 printable ASCII characters. A change with the same key happens once [default: a new key].
+    /// Idempotency key, 1 to 255 printable ASCII characters. A change with the same key is applied once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
-    /// Your own text for the event of this change, 1 to 64 printable characters.
+    /// Free-form reference for the event of this change, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     reference: Option<Reference>,
 }
