@@ -93,7 +93,7 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
         example = json!({"data": {
             "id": 3, "role": "leader", "leader": 3, "term": 5, "ready": true, "quorum_ack_age_ms": 12,
             "last_log_index": 40, "committed": 40, "applied": 40, "orders": 25, "cluster_id": "bazaar-1",
-            "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
+            "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
             "voters": [{"id": 3, "service": "127.0.0.1:16008"}],
         }}),
     )),

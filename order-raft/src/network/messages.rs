@@ -106,7 +106,7 @@ pub struct PeerStatus {
     /// The time on the sender's machine.
     pub time: Timestamp,
     /// The newest cluster version that the sender's binary can apply.
-    pub program_version: ClusterVersion,
+    pub binary_version: ClusterVersion,
     pub summary: Summary,
     /// Whether the sender cannot read some of its old data, and so should not lead.
     pub is_corrupt: bool,

@@ -203,7 +203,7 @@ impl<P: RaftPeer> Server<P> {
     fn status(&self) -> PeerStatus {
         PeerStatus {
             time: Timestamp::of(SystemTime::now()),
-            program_version: version::NEWEST,
+            binary_version: version::NEWEST,
             summary: self.condition.state.summary(),
             is_corrupt: self.condition.corruption().is_some(),
             room: *self.condition.room.lock(),

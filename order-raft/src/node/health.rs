@@ -36,7 +36,7 @@ impl Node {
             applied: status.applied.map(|id| id.index),
             orders: self.state.totals().orders,
             cluster_version: self.state.cluster_version(),
-            program_version: version::NEWEST,
+            binary_version: version::NEWEST,
             catalog: Some(if status.role == Role::Leader {
                 // The fault may be at either end of the link, so the text names this one too.
                 let mut link = self.catalog.status();

@@ -25,7 +25,7 @@ pub(super) async fn raise_version(node: &Node) {
         // Collect the newest version that each other member supports, or `None` for one that is not reachable. Learners
         // count too, because they apply the log. A learner that joins later with an old binary stops when it meets the
         // newer version, and so never gets a vote.
-        let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.program_version)).collect();
+        let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.binary_version)).collect();
         // Add the version of this replica's own binary.
         let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };

@@ -71,7 +71,7 @@ impl Fault {
 
     /// Whether this is only the echo of an earlier error. After a write fails, RocksDB refuses later calls with a
     /// message that does not name the cause. The result is used only to report the more helpful of the two errors.
-    pub(crate) fn is_repetition(&self) -> bool {
+    pub(crate) fn is_secondary(&self) -> bool {
         self.kind == FaultKind::Io && self.message.contains("Seen error")
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Label {
     pub(crate) data_inode: u64,
     pub(crate) config: PathBuf,
     pub(crate) config_text: String,
-    pub(crate) program_modified: SystemTime,
+    pub(crate) binary_modified: SystemTime,
     pub(crate) listeners: Vec<Listener>,
 }
 
@@ -157,7 +157,7 @@ mod tests {
             data_inode: 0,
             config: "/cluster.toml".into(),
             config_text: String::new(),
-            program_modified: SystemTime::UNIX_EPOCH,
+            binary_modified: SystemTime::UNIX_EPOCH,
             listeners: Vec::new(),
         };
         let mut stranger = Command::new("sleep");

@@ -149,7 +149,7 @@ impl Server {
             data_inode: fs::metadata(&directory.path)?.ino(),
             config: self.config.clone(),
             config_text: read_config_file(&self.config)?,
-            program_modified: fs::metadata(&self.command[0])?.modified()?,
+            binary_modified: fs::metadata(&self.command[0])?.modified()?,
             listeners: self.listeners.clone(),
         })
     }

@@ -403,7 +403,7 @@ async fn health(State(state): Shared) -> Json<Value> {
     Json(json!({"data": {
         "cluster_id": cluster_id, "id": 1, "role": "leader", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": 3,
         "last_log_index": orders, "committed": orders, "applied": orders, "orders": orders,
-        "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
+        "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
     }}))
 }
 

@@ -52,7 +52,7 @@ pub struct Health {
     /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
     pub cluster_version: u8,
     /// The newest cluster version that the replica's binary supports.
-    pub program_version: u8,
+    pub binary_version: u8,
     /// The catalog's connection to this replica; on the leader, also its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<leases::HolderStatus>,
@@ -113,7 +113,7 @@ impl Health {
             applied: None,
             orders: 0,
             cluster_version: bazaar_shop::version::NEWEST,
-            program_version: bazaar_shop::version::NEWEST,
+            binary_version: bazaar_shop::version::NEWEST,
             catalog: None,
             cluster_id: None,
             expected_cluster_id: None,

@@ -39,7 +39,7 @@ impl Fatal {
 
     /// Records a failure, and calls `on_fatal` if it is the first. Always returns the first failure, as an error.
     pub(super) fn report(&self, fault: Fault) -> io::Error {
-        if fault.is_repetition() {
+        if fault.is_secondary() {
             self.wait_for_cause();
         }
         let is_first = self.failure.set(fault.clone()).is_ok();

@@ -154,7 +154,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
     let appended = |response| reply(Appended { response, earlier_leases: Duration::from_millis(300) });
     let status = PeerStatus {
         time: Timestamp::from_millis(1_772_357_400_123),
-        program_version: 1,
+        binary_version: 1,
         summary: Default::default(),
         is_corrupt: false,
         room: Default::default(),

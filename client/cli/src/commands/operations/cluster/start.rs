@@ -198,7 +198,7 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     for server in servers {
         let Some(Running { label: then, .. }) = running.get(&server.name) else { continue };
         let now = server.label(&cluster.directory)?;
-        if then.config_text != now.config_text || then.program_modified != now.program_modified {
+        if then.config_text != now.config_text || then.binary_modified != now.binary_modified {
             outdated.push(server.name.to_string());
         }
     }

@@ -264,7 +264,7 @@ mod tests {
         let text = serde_json::json!({
             "id": 1, "role": role, "leader": 1, "term": 5, "ready": ready, "quorum_ack_age_ms": null,
             "last_log_index": committed, "committed": committed, "applied": committed, "orders": 0,
-            "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
+            "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
         });
         serde_json::from_value(text).unwrap()
     }

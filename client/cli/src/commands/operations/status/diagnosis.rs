@@ -16,7 +16,7 @@ use crate::{api::admin::Replica, local_cluster::Name, output::exit::Failure};
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Fault {
     /// Another replica runs a newer release.
-    OlderProgram(ReplicaId),
+    OlderBinary(ReplicaId),
     /// The leader reports this problem, in its own words.
     Reported(String),
     /// The replica works again after a repair, but still keeps copies of its corrupt files.
@@ -143,8 +143,8 @@ pub(super) async fn fault(
     health: &Health,
 ) -> Option<Fault> {
     // Check the version first, because an older release can be the reason why the leader does not reach the replica.
-    if healths(&survey.reports).any(|other| other.program_version > health.program_version) {
-        return Some(Fault::OlderProgram(replica.id));
+    if healths(&survey.reports).any(|other| other.binary_version > health.binary_version) {
+        return Some(Fault::OlderBinary(replica.id));
     }
     // Report no fault for an isolated replica. The sentence about the cluster already names the isolation, and the
     // replica's other problems follow from that.

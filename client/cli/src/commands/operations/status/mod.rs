@@ -377,7 +377,7 @@ mod tests {
         let text = serde_json::json!({
             "id": id, "role": "follower", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": null,
             "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
-            "cluster_version": 1, "program_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
+            "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
         });
         ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
     }

@@ -21,7 +21,7 @@ impl fmt::Display for Fault {
     /// Writes the sentence that describes this fault to the operator.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OlderProgram(id) => write!(f, "replica {id} runs an older release than the others; upgrade it"),
+            Self::OlderBinary(id) => write!(f, "replica {id} runs an older release than the others; upgrade it"),
             Self::Reported(problem) => f.write_str(problem),
             Self::Repaired(id) => write!(
                 f,
