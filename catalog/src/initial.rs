@@ -1,4 +1,4 @@
-//! Lists the stocks of `stocks.toml` at the first start, through the order log.
+//! Lists the stocks in `stocks.toml` on first start, through the order log.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,12 +15,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{catalog::Catalog, leader, mirror::Serving};
 
-/// The maximum number of stocks that one request lists.
+/// The maximum number of stocks listed per request.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum number of warnings about stocks that were added to the file after the first start.
 const ADDED_LATER_MAX: usize = 20;
-/// Interval between two checks whether the copy is current.
+/// How often to check whether the copy is current.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Lists the initial `stocks` if this is the cluster's first start. Returns when that is done, or at shutdown.
@@ -36,7 +36,7 @@ pub(crate) async fn list_stocks(
 /// Waits until the copy is current, lists the stocks that the first start has not listed yet, and marks the catalog as
 /// having its initial stocks. A stock that was added to the file later only gets a warning.
 async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing], shutdown: &CancellationToken) {
-    // Until the copy is current, it may lack stocks that were listed earlier.
+    // Until the copy is current, it may be missing stocks that were listed earlier.
     while catalog.read().serving(catalog.clock.now()) != Serving::Yes {
         tokio::time::sleep(CHECK_EVERY).await;
     }
@@ -61,11 +61,11 @@ async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing]
     catalog.has_first_stocks.store(true, Ordering::Release);
 }
 
-/// Splits the stocks of the file into chunks, and returns the chunks that must still be listed. `records` is the number
-/// of stocks that the cluster has ever listed.
+/// Splits the file's stocks into chunks and returns those not yet listed. `records` is the number of stocks that the
+/// cluster has ever listed.
 ///
-/// A chunk is one log entry, so it is listed completely or not at all. If the cluster knows only some chunks, the first
-/// start was interrupted, and the others are returned. If it has stocks but none of the file, nothing is returned.
+/// A chunk is one log entry, so it is listed atomically. If the cluster knows only some chunks, the first start was
+/// interrupted, and the others are returned. If it has stocks but none from the file, nothing is returned.
 fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockName) -> bool) -> Vec<&[Listing]> {
     let is_missing = |chunk: &&[Listing]| !chunk.iter().any(|listing| is_known(listing.name));
     let chunks = stocks.chunks(CHUNK_LISTINGS_MAX);
@@ -73,7 +73,7 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
     if records == 0 || missing.len() < chunks.len() { missing } else { Vec::new() }
 }
 
-/// Submits a chunk of listings to the leader, and retries until each of them is decided.
+/// Submits a chunk of listings to the leader and retries until each is decided.
 async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationToken) {
     let mut listings = chunk.to_vec();
     while !listings.is_empty() {
@@ -87,12 +87,12 @@ async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationT
     }
 }
 
-/// Decides whether a listing from the stocks file must be submitted again. That is so only if another request has used
-/// its idempotency key; the listing is then returned with a new key. A rejected listing is not retried, and is logged
-/// unless the reason is that the stock already exists.
+/// Decides whether a listing from the stocks file must be resubmitted, which happens only if another request used its
+/// idempotency key; the listing is then returned with a new key. A rejected listing is not retried, and is logged
+/// unless the stock already exists.
 fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
     match decision {
-        // The keys of the file are predictable, so a client can have used one for a trade before the catalog started.
+        // The file's keys are predictable, so a client may have used one for a trade before the catalog started.
         Decision::KeyReused => Some(Listing { key: new_key(), ..listing }),
         Decision::Fresh(Outcome::Rejected(rejection)) | Decision::Replayed(Outcome::Rejected(rejection))
             if rejection != Rejection::AlreadyListed =>

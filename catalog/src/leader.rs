@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a change is retried, for example during an election.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
-/// Pause before a listing change is submitted again.
+/// Delay before retrying a listing change.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Submits listing changes. Retries during elections and after lost responses, which is safe because of the idempotency
@@ -27,14 +27,14 @@ pub(crate) async fn submit(
     shutdown: &CancellationToken,
 ) -> Result<Submitted, ApiError> {
     let operations: Vec<Operation> = listings.iter().cloned().map(Operation::from).collect();
-    // True if some attempt may have been applied although no response has said so.
+    // True if some attempt may have been applied without being acknowledged.
     let mut maybe_applied = false;
     let retrying = async {
         loop {
             let leader = replicas.directory().leader().map(|(id, _)| id);
             let mut directory = replicas.watch();
-            // A leader that is cut off from its followers keeps its link open, and never replies. So the call below is
-            // abandoned and retried as soon as another replica leads.
+            // A leader partitioned from its followers keeps its link open but never replies, so abandon and retry the
+            // call as soon as another replica becomes leader.
             let replaced = directory.wait_for(|now| now.leader().is_some_and(|(id, _)| Some(id) != leader));
             if let Some(link) = leader.and_then(|id| replicas.link(id)) {
                 // This attempt may be applied from now on. `before` says whether an earlier attempt may have been.
@@ -45,21 +45,21 @@ pub(crate) async fn submit(
                     reply = call => reply,
                     true = async { replaced.await.is_ok() } => continue,
                 };
-                // The outer result says whether a response has arrived, and the inner one is the leader's result.
+                // The outer result says whether a response arrived, and the inner one is the leader's result.
                 match reply.map(|reply| reply.map_err(ApiError::from)) {
                     Ok(Ok(submitted)) if submitted.decisions.contains(&Decision::NoSpace) => {
                         return Err(ApiError::no_space().undecided(Attempt::retry_if(before)));
                     }
                     Ok(Ok(submitted)) => return Ok(submitted),
-                    // A retry would not help, so give up. The outcome is reported as unknown if an earlier attempt has
-                    // lost its response, because this refusal says nothing about that attempt.
+                    // A retry would not help, so give up. The outcome is reported as unknown if an earlier attempt's
+                    // response was lost, because this rejection says nothing about that attempt.
                     Ok(Err(error)) if !is_temporary(&error) => {
                         let is_unknown = before || error.kind == ErrorKind::Internal;
                         return Err(error.undecided(Attempt::retry_if(is_unknown)));
                     }
                     // A transient error: retry.
                     Ok(Err(error)) => maybe_applied = before || error.outcome == Some(CommitStatus::Unknown),
-                    // No response has arrived, so `maybe_applied` stays true. Try again.
+                    // No response, so `maybe_applied` stays true. Retry.
                     Err(_) => {}
                 }
             }
@@ -83,7 +83,7 @@ fn is_temporary(error: &ApiError) -> bool {
         )
 }
 
-/// The error for a change that no leader has accepted in time, and that has certainly not been applied.
+/// The error for a change that no leader accepted in time and that was definitely not applied.
 fn no_leader() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "no order leader is available; try again").with_outcome(CommitStatus::NotApplied)
 }

@@ -1,4 +1,4 @@
-//! Keeps a link to every replica, over which the leader pushes changes and renews the catalog's lease.
+//! Maintains a link to every replica, over which the leader pushes changes and renews the catalog's lease.
 //!
 //! The links to followers are idle. They stay open so that a new leader's first trades do not wait for handshakes.
 
@@ -20,11 +20,11 @@ use crate::{
     mirror::Serving,
 };
 
-/// Waits until the cluster is known, and then keeps a link to every replica. It also runs the catalog's timer.
+/// Waits until the cluster is known, then maintains a link to every replica. Also runs the catalog's timer.
 pub(crate) async fn run(catalog: Arc<Catalog>, replicas: Arc<Replicas>) -> Infallible {
     let connecting = async {
         let cluster = replicas.joined().await;
-        // A random number, by which the replicas tell this process from an earlier or later catalog.
+        // A random number that lets the replicas distinguish this process from other catalog incarnations.
         let hello = CatalogHello { incarnation: Uuid::new_v4().as_u64_pair().1 };
         replicas.for_each(|_, dialer| stay_connected(Arc::clone(&catalog), dialer, hello, Arc::clone(&cluster))).await
     };
@@ -55,7 +55,7 @@ async fn tick(catalog: &Catalog) -> Infallible {
     }
 }
 
-/// Keeps a link to one replica: dials, serves the link until it ends, and dials again.
+/// Maintains a link to one replica: dials, serves the link until it closes, then redials.
 async fn stay_connected(
     catalog: Arc<Catalog>,
     mut dialer: Dialer,
@@ -66,35 +66,34 @@ async fn stay_connected(
         let Ok(link) = dialer.dial(hello, Some(&cluster)).await else { continue };
         let served = serve_replica(&catalog, link).await;
         if let Err(error) = served {
-            // The link has been dropped, and the loop dials again after a pause. That repairs the disagreement, because
-            // on a new link the leader first asks for the catalog's log index.
+            // The link was dropped, and the loop redials after a backoff. That resolves the mismatch, because on a new
+            // link the leader first asks for the catalog's log index.
             tracing::warn!(%error, "rejected a change from the leader; reconnecting");
             tokio::time::sleep(catalog.leases.ttl() / 4).await;
         }
     }
 }
 
-/// Serves the link to one replica: asks for a lease at fixed intervals, and applies the grants and changes that arrive.
+/// Serves the link to one replica: requests a lease at fixed intervals, and applies incoming grants and changes.
 /// Returns when the link closes, or with an error when the catalog rejects a change.
 async fn serve_replica(
     catalog: &Arc<Catalog>,
     mut link: Link<CatalogToReplica, ReplicaToCatalog>,
 ) -> Result<(), ApiError> {
     let mut renewals = ticks(catalog.leases.renew_every());
-    // The changes that are in progress. They run concurrently with this loop, because a change can wait for frontends
-    // for a whole lease, and renewals must go on meanwhile.
+    // In-flight changes. They run concurrently with this loop, because a change can wait for frontends for a whole
+    // lease, and renewals must continue meanwhile.
     let mut changes: FuturesUnordered<BoxFuture<'_, Result<Published, ApiError>>> = FuturesUnordered::new();
     loop {
         tokio::select! {
-            // Renewals do not wait for the previous response, because a distant catalog's lease would run out
-            // meanwhile.
+            // Renewals do not wait for the previous response, because a distant catalog's lease would expire meanwhile.
             _ = renewals.tick() => link.offer(&CatalogToReplica::Renew { asked_at: catalog.clock.now().since_origin() }),
             Some(published) = changes.next() => {
                 let (reply, waited_for_frontends) = published?;
                 link.send(&CatalogToReplica::Published { reply, waited_for_frontends }, None);
                 if catalog.read().serving(catalog.clock.now()) == Serving::NoLease && !waited_for_frontends.is_zero() {
                     // The leader stops extending the lease while a change is unacknowledged (lease rule R10). The
-                    // change is acknowledged now, so restart the timer to ask at once.
+                    // change is acknowledged now, so restart the timer to renew immediately.
                     renewals = ticks(catalog.leases.renew_every());
                 }
             }

@@ -16,7 +16,7 @@
 //!
 //! # Invariants
 //!
-//! - The order log is the source of truth. The catalog never changes a stock by itself, and its copy can be deleted.
+//! - The order log is the source of truth. The catalog never originates a stock change, and its copy can be deleted.
 //! - Without a lease, the catalog serves only lookups that accept a stale value.
 //! - Lookups see a change only when no cache can return the old value any more.
 //!
@@ -31,7 +31,7 @@
 //! catalog  -> leader     entry 42 is exposed                 the leader responds to the client
 //! ```
 //!
-//! If the frontend does not respond, the catalog waits until the frontend's lease has ended. Between machines, the
+//! If the frontend does not respond, the catalog waits until the frontend's lease expires. Between machines, the
 //! leader *announces* the stock before the commit, so that the frontend has dropped it by then.
 //!
 //! # Where to begin reading

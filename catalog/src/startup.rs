@@ -27,16 +27,16 @@ pub(crate) const DATA_FORMAT: u32 = 4;
 /// within this interval is written once.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
-/// The settings of a catalog that are not in the cluster's configuration.
+/// Catalog settings that are not part of the cluster configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The data directory; created if it does not exist.
     pub data: PathBuf,
-    /// The stocks to list at the first start.
+    /// The stocks to list on first start.
     pub stocks: Vec<Listing>,
 }
 
-/// Runs a catalog on `listener` until `shutdown`. The data directory can be opened again once this returns.
+/// Runs a catalog on `listener` until `shutdown`. The data directory can be reopened once this returns.
 ///
 /// # Errors
 /// Among others, `Replaced` if the replicas now belong to another cluster.
@@ -86,8 +86,8 @@ pub async fn run(
     tasks.wait().await;
     catalog.close().await;
     if let Some(Replaced { successor }) = result.as_ref().err().and_then(|error| error.downcast_ref()) {
-        // The replicas now belong to the cluster `successor`, in which the log index of this copy means nothing. So
-        // empty the copy; the new leader sends all stocks after the next start.
+        // The replicas now belong to the cluster `successor`, in which this copy's log index is meaningless. So empty
+        // the copy; the new leader sends all stocks after the next start.
         store.write(successor, &Change::to_empty())?;
     }
     result.and(store.flush().map_err(Into::into))
@@ -109,7 +109,7 @@ async fn keep_flushing(
             store.flush()
         };
         if let Err(error) = offload(flush).await {
-            // The channel is full if an earlier error already stops the catalog.
+            // The channel is full if an earlier error is already stopping the catalog.
             let _ = fatal.try_send(error.into());
             return;
         }

@@ -33,7 +33,7 @@ const ORIGIN_KEY: &[u8] = b"position";
 const AFTER_ALL_NAMES: &[u8] = &[0xff];
 /// The size of RocksDB's write buffer for each column family.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
-/// The size of RocksDB's read cache. It is small, because the catalog reads the files only at its start.
+/// The size of RocksDB's read cache. It is small, because the catalog reads the files only at startup.
 const BLOCK_CACHE_BYTES: usize = 2 * 1024 * 1024;
 const OPEN_FILES_MAX: usize = 64;
 
@@ -56,12 +56,11 @@ const HINT: &str =
 
 /// Where the catalog keeps its copy of the stocks across restarts.
 pub trait Store: Send + Sync {
-    /// Records a change of the copy of `cluster`. A whole inventory is written immediately, which blocks; other changes
+    /// Records a change to the copy of `cluster`. A full inventory is written immediately, which blocks; other changes
     /// stay in memory until the next flush. The catalog must stop after an error.
     fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError>;
 
-    /// Writes all changes that are still in memory, in one atomic step. This blocks the thread. The catalog must stop
-    /// after an error.
+    /// Atomically writes all buffered changes. This blocks the thread. The catalog must stop after an error.
     fn flush(&self) -> Result<(), StoreError>;
 }
 
@@ -78,9 +77,9 @@ pub struct RocksStore {
     path: PathBuf,
     /// The stocks that have changed since the last flush, and the position after those changes.
     unwritten: Mutex<Option<(HashMap<StockName, Stock>, CopyOrigin)>>,
-    /// The error of the first failed write, after which nothing more is written.
+    /// The first write error, after which nothing more is written.
     ///
-    /// Every write holds this lock, and takes it before `unwritten`. Otherwise a slow flush could overwrite a newer
+    /// Every write holds this lock, and acquires it before `unwritten`. Otherwise a slow flush could overwrite a newer
     /// inventory with older stocks.
     failure: Mutex<Option<rocksdb::Error>>,
 }
@@ -129,7 +128,7 @@ impl RocksStore {
         let started = Instant::now();
         stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), codec::encode(stock)));
         batch.put_cf(self.family(META), ORIGIN_KEY, codec::encode(position));
-        // Write nothing after a failure. The failed write has lost its changes, and a later write would store a log
+        // Write nothing after a failure. The failed write lost its changes, and a later write would store a log
         // position that claims to include them.
         if failure.is_none() {
             *failure = self.db.write(batch).err();
@@ -153,7 +152,7 @@ impl Store for RocksStore {
     fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError> {
         let position = CopyOrigin { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
-            // Collect the stocks in memory for the next flush. A newer value of a stock replaces an older one.
+            // Buffer the stocks in memory for the next flush. A newer value of a stock replaces an older one.
             StockUpdate::Changed(stocks) => {
                 let mut unwritten = self.unwritten.lock();
                 let (mut changed, _) = unwritten.take().unwrap_or_default();
@@ -161,7 +160,7 @@ impl Store for RocksStore {
                 *unwritten = Some((changed, position));
                 Ok(())
             }
-            // A whole inventory replaces everything: drop the unwritten changes, and delete all stored stocks (from the
+            // A full inventory replaces everything: drop the unwritten changes, and delete all stored stocks (from the
             // empty key onwards) in the same atomic write that stores the new ones.
             StockUpdate::All(stocks) => {
                 let mut failure = self.failure.lock();
@@ -183,12 +182,12 @@ impl Store for RocksStore {
     }
 }
 
-/// The RocksDB settings for the whole database. They limit its open files, threads and logs.
+/// Database-wide RocksDB options, which limit open files, threads and logs.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // Use at most 12% of the files that the process may open.
+    // Use at most 12% of the process's open file limit.
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if the system cannot create them.
     options.set_max_file_opening_threads(1);

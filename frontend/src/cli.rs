@@ -26,7 +26,7 @@ use crate::{
 /// replicas.
 const INSTANCES_MAX: i64 = 50;
 const THREADS_MAX: i64 = 1_024;
-/// The distance between the ports of one frontend and those of the next on the same machine.
+/// The port offset between consecutive frontends on the same machine.
 const INSTANCE_PORT_STEP: u16 = 100;
 
 /// The public HTTP server of the stock bazaar. Flags override environment variables, which override the configuration

@@ -3,7 +3,7 @@
 use bazaar_protocol::{ApiError, ErrorKind};
 use bazaar_runtime::http::fair::{Pool, Share};
 
-/// The memory that all bodies of one kind may take together.
+/// The total memory budget for bodies of one kind.
 const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The memory for one kind of body. Cheap to clone.

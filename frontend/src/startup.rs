@@ -1,4 +1,4 @@
-//! Starts the frontend, runs it, and shuts it down in order.
+//! Starts the frontend, runs it, and shuts it down gracefully.
 
 use std::{
     path::Path,
@@ -36,7 +36,7 @@ use crate::{
 const CONNECTIONS_MAX: usize = 3_000;
 /// The connection limit for each of the internal and admin listeners. Only operators and monitoring use these two.
 const INTERNAL_CONNECTIONS_MAX: usize = 64;
-/// How long an open public connection can still send a request after the shutdown has begun. This covers several round
+/// How long an open public connection can still send a request after shutdown starts. This covers several round
 /// trips of a distant client. An idle connection delays the shutdown by this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
@@ -182,13 +182,13 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = serving => result,
-        // A restored cluster has replaced ours, so stop at once, without responding to in-flight requests. Their
+        // A restored cluster has replaced ours, so stop immediately, without responding to in-flight requests. Their
         // clients retry, and the restarted frontend handles them in the new cluster.
         replaced = replicas.run() => Err(replaced.into()),
         never = streams.run_poller() => match never {},
         // Exit, so that the process is restarted: without the gateway every trade would fail.
         ended = ended_early(&mut gateway_task, "the order gateway", &shutdown) => Err(ended),
-        // Without this task an open dashboard would show old data as if it were current.
+        // Without this task an open dashboard would show stale data as if it were current.
         Some(ended) = ui_ended(ui_task.as_mut(), &shutdown) => Err(ended),
     };
     // Stop the gateway, although requests may still be waiting for it. Their clients can safely retry with the same
@@ -200,7 +200,7 @@ pub async fn run(
     result
 }
 
-/// Returns an error if the dashboard's task ends before `shutdown`. Returns `None` at once if the dashboard is off.
+/// Returns an error if the dashboard's task ends before `shutdown`. Returns `None` immediately if the dashboard is off.
 async fn ui_ended(task: Option<&mut JoinHandle<()>>, shutdown: &CancellationToken) -> Option<anyhow::Error> {
     Some(ended_early(task?, "the dashboard's task", shutdown).await)
 }

@@ -103,9 +103,9 @@ impl Job {
     }
 }
 
-/// Runs a single job for `bazaar` if the arguments name one, and otherwise a replica.
+/// Runs a single job for `bazaar` if the arguments specify one, and otherwise a replica.
 pub fn main() -> ExitCode {
-    // The arguments of a server are never a valid job.
+    // Server arguments are never a valid job.
     if let Ok(job) = Job::try_parse() {
         return exit_code(job.run());
     }

@@ -8,11 +8,11 @@
 //!
 //! # One log, many copies of the state
 //!
-//! Suppose that one mug is left, and that two customers try to buy it at the same moment. If each replica decided by
-//! itself, two of them could sell the same mug. So no replica decides a trade when it arrives. The replicas first agree
-//! on the *order* of all requests, by writing them into a *log*: a list of entries, numbered by their *index*. Then
-//! each replica *applies* the entries, one after the other, to its own copy of the stocks and orders, which Raft calls
-//! the *state machine*.
+//! Suppose that one mug is left, and that two customers try to buy it at the same moment. If each replica decided
+//! independently, two of them could sell the same mug. So no replica decides a trade when it arrives. The replicas
+//! first agree on the *order* of all requests, by writing them into a *log*: a list of entries, numbered by their
+//! *index*. Then each replica *applies* the entries, one after the other, to its own copy of the stocks and orders,
+//! which Raft calls the *state machine*.
 //!
 //! Applying an entry is *deterministic*: the result depends only on that entry and the entries before it. It never
 //! depends on a clock or a random number; even the time of an order is written in the entry. So all replicas sell the
@@ -32,7 +32,7 @@
 //!
 //! # Committing an entry
 //!
-//! The leader appends an entry to its log, marked with the current term, and sends it to the followers. It also names
+//! The leader appends an entry to its log, marked with the current term, and sends it to the followers. It also sends
 //! the index and term of the entry before it. A follower accepts the new entry only if it has that previous one;
 //! otherwise the leader goes back until the two logs match (section 5.3). So if two logs have an entry with the same
 //! index and term, they are identical up to that entry. The pair is called a *log id*.
@@ -95,7 +95,7 @@
 //!
 //! Follow a trade. [`http`] receives the request, and [`node`] checks that this replica leads. The [`proposer`] adds
 //! the trade to a log entry. Raft sends the entry over the [`network`] to a quorum of [log stores](raft::log_store),
-//! and the [`state_machine`] applies it. Finally [`catalog_sync`] tells the catalog, and releases the response.
+//! and the [`state_machine`] applies it. Finally [`catalog_sync`] notifies the catalog and releases the response.
 //!
 //! Each module imports only those before it: [`metrics`], [`raft`], [`state_machine`], [`membership`], [`backup`],
 //! [`network`], [`leadership`], [`catalog_sync`], [`proposer`], [`node`], [`http`], [`startup`].

@@ -18,7 +18,7 @@ $sweep[0] as $sweep | $failover[0] as $failover
 \(if $quick == "" then "" else "\n**This was a quick run: its figures and observations mean nothing.**\n" end)
 `scripts/measure/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) covers throughput under high load.
 
-## What the cache is worth
+## Cache effectiveness
 
 \($sweep.clients) clients each look up one of ten stocks at random, and then trade it with a given probability. At the end they read their orders back. One cluster has a cache of \($cache_size) stocks, and another has none. Runs are interleaved; each point is the median of \($sweep.repeats) runs of \($sweep.requests) lookups.
 

@@ -1,4 +1,4 @@
-//! Serves the link of one frontend: renewals, acknowledgements and cache misses.
+//! Serves one frontend's link: renewals, acknowledgements and cache misses.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::mirror::CacheId;
 type FrontendLink = Link<CatalogToFrontend, FrontendToCatalog>;
 
 impl Catalog {
-    /// Registers a frontend's new link, and starts a task that handles its messages until the link closes.
+    /// Registers a frontend's new link and spawns a task that handles its messages until the link closes.
     ///
     /// # Errors
     ///
@@ -35,7 +35,7 @@ impl Catalog {
         let catalog = Arc::clone(self);
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
             while let Some((message, cause)) = link.receive().await {
-                // `cause` is the client request, if any, that led to the message. Logs and traces then name it.
+                // `cause` is the client request, if any, that led to the message. Logs and traces refer to it.
                 let stays_open = cause.scope(async { catalog.handle(cache, &link, message) }).await;
                 if !stays_open {
                     break;
@@ -47,7 +47,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Handles one message from a frontend. Returns `false` if the link must close, because the frontend leaves or has
+    /// Handles one message from a frontend. Returns `false` if the link must close, because the frontend is leaving or
     /// exceeded a limit.
     ///
     /// The response is queued while the mirror is locked. Otherwise an invalidation could overtake a response with the
@@ -69,7 +69,7 @@ impl Catalog {
                 true
             }
             FrontendToCatalog::Fetch(fetches) if fetches.len() <= FETCHES_MAX => {
-                // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
+                // Once a suspended frontend's cache is empty, it stops delaying trades even before its lease expires.
                 let may_cache = !frontends.is_suspended(cache);
                 let read =
                     |fetch: Fetch| mirror.fetch(cache, Fetch { for_cache: fetch.for_cache && may_cache, ..fetch }, now);
@@ -84,7 +84,7 @@ impl Catalog {
                 self.acks_changed.notify_one();
                 false
             }
-            // The message names more stocks than its limit allows, so the link is closed.
+            // The message lists too many stocks, so close the link.
             FrontendToCatalog::Acknowledge { .. } | FrontendToCatalog::Fetch(_) => false,
         })
     }

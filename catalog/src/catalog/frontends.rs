@@ -24,10 +24,10 @@ use crate::{
     mirror::{CacheId, Mirror, Serving},
 };
 
-/// How long a frontend is remembered after its connection has closed.
+/// How long a frontend is remembered after its connection closes.
 const LOST_FOR_MAX: Duration = Duration::from_secs(60);
-/// A frontend gets no lease if its round trip exceeds the duration of a lease divided by this number. Waiting for the
-/// acknowledgements of such a distant frontend would take so long that the catalog's own lease could expire.
+/// A frontend gets no lease if its round trip exceeds the lease duration divided by this number. Waiting for
+/// acknowledgements from such a distant frontend would take so long that the catalog's own lease could expire.
 const ROUND_TRIP_TTL_DIVISOR: u32 = 6;
 
 /// Identifies a frontend across its restarts. Frontends on different hosts can listen on the same loopback address.
@@ -37,27 +37,27 @@ pub(super) struct Location {
     pub(super) host: Client,
 }
 
-/// One link from a frontend. It is kept for up to [`LOST_FOR_MAX`] after it has closed.
+/// One link from a frontend. It is kept for up to [`LOST_FOR_MAX`] after it closes.
 struct Connection {
     location: Location,
     incarnation: u64,
     link: LinkSender<CatalogToFrontend>,
-    /// The last time at which the link was seen open.
+    /// When the link was last seen open.
     open_at: MonotonicTime,
 }
 
 /// The links of all frontends, with a record of how much each frontend has delayed trades.
 pub(super) struct Frontends {
     leases: LeaseConfig,
-    /// How long recent commits took at the leader. The delays of frontends are compared with this time.
+    /// The leader's recent commit latency, the baseline for frontend delays.
     pub(super) commit_time: Duration,
-    /// The links that are open or have closed recently.
+    /// Open and recently closed links.
     connections: BTreeMap<CacheId, Connection>,
     /// The delay budget of each frontend. The key is the location, so that a restart does not reset the budget.
     budgets: HashMap<Location, DelayBudget>,
-    /// The caches whose acknowledgements the pending change still waits for.
+    /// The caches that have yet to acknowledge the pending change.
     awaited: Vec<CacheId>,
-    /// When the pending change began to wait.
+    /// When the pending change started waiting.
     began_at: MonotonicTime,
 }
 
@@ -87,14 +87,14 @@ impl Frontends {
             self.connections.retain(|_, connection| connection.link.is_open());
         }
         // A frontend that listens on 0.0.0.0 learns its address from its first link to a replica, which can come after
-        // its first link to the catalog. So remove the links that the same process (`incarnation`) has opened under
-        // another address. Otherwise the status would show them as a lost frontend.
+        // its first link to the catalog. So remove the links that the same process (`incarnation`) opened under another
+        // address. Otherwise the status would show them as a lost frontend.
         self.connections.retain(|_, other| other.incarnation != incarnation || other.location == location);
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
         self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
     }
 
-    /// Forgets a frontend that has stopped cleanly, and also the closed links of earlier processes at its location.
+    /// Forgets a frontend that shut down cleanly, along with the closed links of earlier processes at its location.
     pub(super) fn leave(&mut self, cache: CacheId) {
         if let Some(left) = self.connections.remove(&cache) {
             self.connections.retain(|_, other| other.location != left.location || other.link.is_open());
@@ -134,14 +134,13 @@ impl Frontends {
         span
     }
 
-    /// Starts to measure how long the pending change waits for the `awaited` caches.
+    /// Starts measuring how long the pending change waits for the `awaited` caches.
     pub(super) fn begin_waits(&mut self, awaited: Vec<CacheId>, now: MonotonicTime) {
         self.awaited = awaited;
         self.began_at = now;
     }
 
-    /// Sends each frontend the results of its lookups that need not wait any longer, and the new values that it wants to
-    /// prefetch.
+    /// Sends each frontend the results of its unblocked lookups, and the new values that it wants to prefetch.
     pub(super) fn send_new_values(&self, mirror: &mut Mirror, now: MonotonicTime) {
         for (cache, readings) in mirror.take_awaited(now) {
             readings.iter().for_each(|(_, reading)| count_refusal(reading.serving));
@@ -156,7 +155,7 @@ impl Frontends {
     /// budgets. Logs a warning if that suspends a frontend.
     pub(super) fn end_waits(&mut self, mirror: &Mirror, now: MonotonicTime) {
         let waited = now.since(self.began_at);
-        // Store the caches that are still awaited, and go through those that were awaited at the previous call.
+        // Store the caches that are still awaited, and iterate over those that were awaited at the previous call.
         for cache in std::mem::replace(&mut self.awaited, mirror.awaited(now)) {
             if self.awaited.contains(&cache) {
                 continue;
@@ -175,8 +174,8 @@ impl Frontends {
         }
     }
 
-    /// Records that a frontend has sent a renewal, and returns whether it may have a lease. It may not if it is
-    /// suspended for delaying trades, or if its round trip is too long.
+    /// Records a frontend's renewal and returns whether it may have a lease. It may not if it is suspended for delaying
+    /// trades, or if its round trip is too long.
     pub(super) fn admits(&mut self, cache: CacheId, now: MonotonicTime) -> bool {
         let round_trip_max = self.leases.ttl() / ROUND_TRIP_TTL_DIVISOR;
         let Some((holder, public, budget)) = self.budget(cache) else { return false };
@@ -186,7 +185,7 @@ impl Frontends {
             return false;
         }
         if was_suspended {
-            tracing::info!(frontend = %public, "a frontend gets leases again");
+            tracing::info!(frontend = %public, "resumed granting leases to a frontend");
         }
         holder.round_trip <= round_trip_max
     }
@@ -203,8 +202,8 @@ impl Frontends {
         Some((holder, location.public, self.budgets.get_mut(location)?))
     }
 
-    /// The delay that trades would have without the frontend at this location. The frontend is blamed only for delays
-    /// beyond this time.
+    /// The baseline trade latency without the frontend at this location. The frontend is blamed only for delays beyond
+    /// this time.
     fn usual(&self, location: &Location) -> Duration {
         let others = self.connections.values().filter(|other| other.location != *location && other.link.is_open());
         match others.filter_map(|other| other.link.round_trip()).min() {
@@ -216,13 +215,13 @@ impl Frontends {
         }
     }
 
-    /// Whether the frontend that owns `cache` currently gets no lease because it has delayed trades.
+    /// Whether the frontend that owns `cache` is currently denied a lease for delaying trades.
     pub(super) fn is_suspended(&self, cache: CacheId) -> bool {
         let budget = self.connections.get(&cache).and_then(|connection| self.budgets.get(&connection.location));
         budget.is_some_and(DelayBudget::is_suspended)
     }
 
-    /// The number of frontends that currently get no lease because they have delayed trades.
+    /// The number of frontends currently denied a lease for delaying trades.
     pub(super) fn suspended(&self) -> usize {
         self.budgets.values().filter(|budget| budget.is_suspended()).count()
     }
@@ -237,7 +236,7 @@ impl Frontends {
             };
             let round_trip = link.round_trip().unwrap_or_default();
             let mut status = budget.status(link.round_trip(), now);
-            // The fault may be at either end of the link, so the text names this one too.
+            // The fault may be at either end of the link, so the message mentions this end too.
             status.problem = status.problem.map(|problem| format!("{problem} (reported by the catalog)"));
             if !link.is_open() {
                 status = HolderStatus { round_trip_micros: None, problem: Some("not connected to the catalog".into()) };

@@ -7,11 +7,11 @@
 //! 2. The mirror checks the change, and the store records it.
 //! 3. [`Catalog::expose`] sends the invalidations, and sleeps until the mirror lets lookups see the new values.
 //!
-//! For example, a change of one stock may wait in step 3 for two frontends. Their acknowledgements arrive in
+//! For example, a change to one stock may wait in step 3 for two frontends. Their acknowledgements arrive in
 //! `connection.rs`, which passes them to the mirror and wakes the change. `frontends.rs` then records how long each one
 //! delayed the change.
 //!
-//! If the leader has announced the change, [`Catalog::announce`] has sent the invalidations earlier, and step 3 usually
+//! If the leader announced the change, [`Catalog::announce`] sent the invalidations earlier, and step 3 usually
 //! finds them acknowledged.
 //!
 //! Two invariants hold here. A message for a frontend is queued while the mirror is locked, so frontends see the
@@ -57,16 +57,16 @@ use crate::{
     store::Store,
 };
 
-/// The maximum number of frontends that can have a link to the catalog. Further frontends read stocks from the leader.
+/// The maximum number of connected frontends. Additional frontends read stocks from the leader.
 const FRONTENDS_MAX: usize = 1_024;
-/// The maximum number of changes from the leader that the catalog accepts at a time. One is in progress, and the
-/// others, such as a leader's retry, wait.
+/// The maximum number of in-flight changes from the leader. One is in progress, and the others, such as a leader's
+/// retry, wait.
 const PUBLISHES_MAX: usize = 8;
 
-/// The reply for the leader, and how long the change has waited for frontends.
+/// The reply for the leader, and how long the change waited for frontends.
 pub(crate) type Published = (PublishReply, Duration);
 
-/// The state of a running catalog, which the HTTP listener and the background tasks share.
+/// The state of a running catalog, shared by the HTTP listener and background tasks.
 pub(crate) struct Catalog {
     /// The stocks and the leases. This lock is held only briefly, and never across an await.
     mirror: RwLock<Mirror>,
@@ -79,19 +79,19 @@ pub(crate) struct Catalog {
     /// The copy on disk. A change holds this lock from start to end, so changes run one at a time. The value is `None`
     /// once the catalog has stopped.
     store: Mutex<Option<Arc<dyn Store>>>,
-    /// One permit for each change that is in progress or waits for the store.
+    /// One permit for each change that is in progress or waiting for the store.
     publishes: Arc<Semaphore>,
     /// Becomes true once the initial stocks have been listed. Until then, `/readyz` fails.
     pub(crate) has_first_stocks: AtomicBool,
-    /// Wakes the pending change when a frontend has acknowledged an invalidation or has stopped cleanly.
+    /// Wakes the pending change when a frontend acknowledges an invalidation or shuts down cleanly.
     acks_changed: Notify,
-    /// Wakes the HTTP requests that wait for an announced entry.
+    /// Wakes the HTTP requests waiting for an announced entry.
     waits_changed: Notify,
-    /// The link on which the last announcement has arrived, and to which confirmations go.
+    /// The link that delivered the last announcement. Confirmations are sent on it.
     announcer: parking_lot::Mutex<Option<LinkSender<CatalogToReplica>>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// An error that is sent here stops the process.
+    /// Sending an error here stops the process.
     fatal: mpsc::Sender<anyhow::Error>,
 }
 
@@ -128,19 +128,18 @@ impl Catalog {
         self.mirror.read()
     }
 
-    /// Locks the mirror and the frontends, and runs `change` on them. `change` also gets the time at which the locks
-    /// were taken. A panic in `change` aborts the process.
+    /// Locks the mirror and the frontends and runs `change` on them. `change` also receives the time at which the locks
+    /// were acquired. A panic in `change` aborts the process.
     fn update<R>(&self, change: impl FnOnce(&mut Mirror, &mut Frontends, MonotonicTime) -> R) -> R {
         let mut frontends = self.frontends.lock();
         let mut mirror = self.mirror.write();
         // A partial change could lose track of a cache. Aborting is safe, because a restarted catalog waits until all
-        // earlier leases have ended (lease rule R6).
+        // earlier leases expire (lease rule R6).
         let _guard = AbortOnPanic;
         change(&mut mirror, &mut frontends, self.clock.now())
     }
 
-    /// Records a lease that the leader has granted. `asked_at` is when the catalog asked for it; the duration of the
-    /// lease counts from that time.
+    /// Records a lease granted by the leader. Its duration is measured from `asked_at`, when the catalog requested it.
     pub(crate) fn lease_granted(&self, asked_at: MonotonicTime, grant: LeaseGrant) {
         self.update(|mirror, _, now| mirror.lease_granted(asked_at, grant, now));
     }
@@ -160,7 +159,7 @@ impl Catalog {
     fn send_due(&self, mirror: &mut Mirror, frontends: &Frontends, now: MonotonicTime) {
         if let Some(leader) = &*self.announcer.lock() {
             for announcement in mirror.take_confirmations(now) {
-                // A confirmation names its term, so one that was meant for an earlier leader does no harm.
+                // A confirmation carries its term, so one meant for an earlier leader is harmless.
                 leader.send(&CatalogToReplica::Confirmed(announcement), None);
             }
         }
@@ -183,7 +182,7 @@ impl Catalog {
         }
     }
 
-    /// Builds the reply that tells the leader up to which log index the copy is stored and visible to lookups.
+    /// Builds the reply that reports the copy's stored and exposed log indexes to the leader.
     fn reply(&self) -> PublishReply {
         self.read().reply(self.clock.now())
     }
@@ -224,8 +223,8 @@ impl Catalog {
         batch: PublishBatch,
         commit_time: Duration,
     ) -> Result<Published, ApiError> {
-        // `commit_time` is how long recent commits took at the leader. Trades take that long anyway, so a frontend is
-        // blamed only for longer delays. The value is capped at one lease duration, the longest wait for a frontend.
+        // `commit_time` is the leader's recent commit latency. Trades take that long anyway, so a frontend is blamed
+        // only for longer delays. The value is capped at one lease duration, the longest wait for a frontend.
         self.frontends.lock().commit_time = commit_time.min(self.leases.ttl());
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_batch(&cluster, batch).await }).await
@@ -242,8 +241,8 @@ impl Catalog {
         self.detached(async move { catalog.apply_inventory(cluster, snapshot).await }).await
     }
 
-    /// Empties the copy, because the leader has found that it does not match the order log. Also sets a warning for
-    /// operators. Returns once no cache can return a stock from the old copy.
+    /// Empties the copy after the leader finds that it does not match the order log. Also sets a warning for operators.
+    /// Returns once no cache can return a stock from the old copy.
     pub(crate) async fn discard(self: &Arc<Self>, cluster: Arc<str>) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move {
@@ -263,8 +262,8 @@ impl Catalog {
         .await
     }
 
-    /// Runs a change in its own task, so that it completes even if the leader disconnects. A change that was
-    /// dropped halfway would stay pending, and no other one could begin.
+    /// Runs a change in its own task, so that it completes even if the leader disconnects. A change that was dropped
+    /// halfway would stay pending, and block all later changes.
     async fn detached(
         &self,
         change: impl Future<Output = Result<Published, ApiError>> + Send + 'static,
@@ -277,7 +276,7 @@ impl Catalog {
             let _permit = permit;
             tokio::select! {
                 // At shutdown, the change is dropped even if it is half done. Shutdown is checked first, so that no
-                // waiting change begins while the dropped one is still pending.
+                // waiting change starts while the dropped one is still pending.
                 biased;
                 () = shutdown.cancelled() => Err(stopping()),
                 reply = change => reply,
@@ -290,13 +289,13 @@ impl Catalog {
         task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
-    /// Checks a batch, stores it and exposes it. If the batch does not fit the stocks in the copy, nothing is stored,
-    /// and the reply asks the leader for the whole inventory.
+    /// Checks a batch, stores it and exposes it. If the batch is inconsistent with the stocks in the copy, nothing is
+    /// stored, and the reply asks the leader for the full inventory.
     async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
-        // Only the task that has locked `store` changes the stocks, so the verdict stays true after the mirror is
-        // unlocked.
+        // Only the task that holds the `store` lock changes the stocks, so the verdict remains valid after the mirror
+        // is unlocked.
         let verdict = self.read().check_batch(&batch)?;
         let applied = self.read().applied();
         let change = match verdict {
@@ -324,7 +323,7 @@ impl Catalog {
         Ok((self.reply(), waited))
     }
 
-    /// Stores and exposes a whole inventory, unless the copy is at least as new. The write runs on another thread,
+    /// Stores and exposes a full inventory, unless the copy is at least as new. The write runs on another thread,
     /// because an inventory can be large.
     async fn apply_inventory(
         self: Arc<Self>,
@@ -359,7 +358,7 @@ impl Catalog {
     }
 
     /// Makes a stored change visible to lookups. It first tells the frontends to drop the changed stocks, and waits
-    /// until each of them has acknowledged that or has lost its lease. Returns how long it has waited for frontends.
+    /// until each one acknowledges or loses its lease. Returns how long it waited for frontends.
     async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
         let mut span = None;
@@ -371,7 +370,7 @@ impl Catalog {
             frontends.begin_waits(awaited, now);
             waits_for_acks
         });
-        // Step 2: try to expose the change, and sleep until the next acknowledgement or lease end if that fails.
+        // Step 2: try to expose the change, and sleep until the next acknowledgement or lease expiry if that fails.
         let mut waited = Duration::ZERO;
         loop {
             let advance = self.update(|mirror, frontends, now| {
@@ -382,8 +381,8 @@ impl Catalog {
             });
             let now = self.clock.now();
             let Advance::Waits(until) = advance else { break };
-            // The wait for a frontend ends with its acknowledgement or with its lease. It is taken
-            // in short steps, so that a stall of the catalog is noticed and not blamed on the frontends.
+            // The wait for a frontend ends when it acknowledges or its lease expires. Sleep in short steps, so that a
+            // catalog stall is detected and not blamed on the frontends.
             let wake_at = self.clock.instant(until.min(now.plus(self.leases.renew_every())));
             let _ = tokio::time::timeout_at(wake_at.into(), self.acks_changed.notified()).await;
             let step = self.clock.now().since(now);
@@ -413,15 +412,15 @@ impl Catalog {
         waited
     }
 
-    /// Stops the catalog, so that [`crate::run`] returns `error`. Returns the error for the request that has failed.
+    /// Stops the catalog, so that [`crate::run`] returns `error`. Returns the error for the failed request.
     fn fail(&self, error: anyhow::Error) -> ApiError {
         let response = ApiError::new(ErrorKind::Internal, format!("the catalog failed and is stopping: {error:#}"));
-        // The channel is full if an earlier error already stops the catalog.
+        // The channel is full if an earlier error is already stopping the catalog.
         let _ = self.fatal.try_send(error);
         response
     }
 
-    /// Waits for the changes in progress, and closes the store so that the data directory can be opened again.
+    /// Waits for in-flight changes, then closes the store so the data directory can be reopened.
     pub(crate) async fn close(&self) {
         self.tasks.close();
         self.tasks.wait().await;

@@ -59,13 +59,13 @@ pub(super) async fn change_listing(
 }
 
 impl Leader for AppState {
-    /// Returns the id of the cluster, or `catalog_unavailable` if the catalog does not know it yet.
+    /// Returns the cluster id, or `catalog_unavailable` if the catalog does not know it yet.
     async fn cluster(&self) -> Result<Arc<str>, ApiError> {
         let no_stocks = || ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again");
         self.replicas.cluster().ok_or_else(no_stocks)
     }
 
-    /// Sends one change of a stock to the order leader, and returns the leader's decision.
+    /// Sends one stock change to the order leader and returns the leader's decision.
     async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
         let decision = leader::submit(&self.replicas, &[listing], &self.shutdown).await?.decisions.pop();
         decision.ok_or_else(|| {

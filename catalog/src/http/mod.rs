@@ -41,7 +41,7 @@ pub(crate) struct AppState {
     pub(crate) data: PathBuf,
 }
 
-/// Builds all routes of the catalog. With TLS, only frontends may open a link, and only operators may change stocks.
+/// Builds all catalog routes. With TLS, only frontends may open a link, and only operators may change stocks.
 pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     let scraped = app.clone();
     let update_gauges = move || {

@@ -107,7 +107,7 @@ async fn stock_response(
     Ok(response)
 }
 
-/// The error for a lookup of an unknown stock. Unlike the error of a rejected trade, it has no field `outcome`.
+/// The error for a lookup of an unknown stock. Unlike a trade rejection, it has no `outcome` field.
 fn stock_not_found() -> ApiFailure {
     ApiFailure::new(ErrorKind::StockNotFound, Rejection::StockNotFound.to_string())
 }
@@ -184,8 +184,8 @@ async fn await_announced(
     if consistency == Some(Consistency::Stale) { None } else { app.catalog.await_announced(name).await }
 }
 
-/// Checks that the client may be given `reading`, and returns the headers that say how current it is. A value that may
-/// be stale is an error, unless the client has asked for `consistency=stale`.
+/// Checks that the client may be given `reading`, and returns its freshness headers. A possibly stale value is an error
+/// unless the client requested `consistency=stale`.
 fn read_headers<T>(reading: &Reading<T>, consistency: Option<Consistency>) -> Result<HeaderMap, ApiFailure> {
     let mut extra = HeaderMap::new();
     if consistency == Some(Consistency::Stale) {

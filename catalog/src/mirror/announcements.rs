@@ -1,6 +1,6 @@
 //! Entries that are announced but not yet exposed (lease rules R12 and R13).
 //!
-//! An announcement names the stocks that an entry is expected to change. It goes through three steps:
+//! An announcement lists the stocks that an entry is expected to change. It goes through three steps:
 //!
 //! | step | the caches | lookups of its stocks at the catalog |
 //! |---|---|---|
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use bazaar_protocol::{LogPosition, MonotonicTime, internal::Announcement};
 use bazaar_shop::StockName;
 
-/// An announcement that has not ended.
+/// An open announcement.
 #[derive(Debug, Clone, Hash)]
 struct Open {
     announcement: Announcement,
@@ -26,17 +26,17 @@ struct Open {
 pub(super) struct Announcements {
     /// Sorted by term and index.
     open: VecDeque<Open>,
-    /// The newest entry that was ever announced.
+    /// The newest entry ever announced.
     newest: Option<LogPosition>,
 }
 
 impl Announcements {
-    /// Adds an announcement, unless a newer entry has been announced before. Returns the announcement if it is open
-    /// now, which it is not if its entry is `exposed` already.
+    /// Adds an announcement, unless a newer entry was already announced. Returns the announcement if it is now open,
+    /// meaning its entry is not yet `exposed`.
     pub(super) fn add(&mut self, announcement: Announcement, exposed: u64) -> Option<&Announcement> {
         if Some(announcement.entry) <= self.newest {
-            // This may come from a deposed leader. Its entry will never arrive, and the announcement with which its
-            // successor would have ended it has come already. Ignoring it is safe, because it is not confirmed.
+            // This may come from a deposed leader. Its entry will never arrive, and the successor's announcement that
+            // would have ended it has already arrived. Ignoring it is safe, because it is not confirmed.
             return None;
         }
         self.newest = Some(announcement.entry);
@@ -74,12 +74,12 @@ impl Announcements {
         confirmed
     }
 
-    /// Whether an open announcement names this stock.
+    /// Whether an open announcement covers this stock.
     pub(super) fn contains(&self, name: StockName) -> bool {
         self.open.iter().any(|open| open.announcement.contains(name))
     }
 
-    /// The entry of the newest confirmed announcement that names this stock, or with `None` of all of them.
+    /// The entry of the newest confirmed announcement that covers this stock (any stock for `None`).
     pub(super) fn newest_confirmed(&self, name: Option<StockName>) -> Option<LogPosition> {
         let mut confirmed = self.open.iter().filter(|open| open.confirmed_at.is_some()).map(|open| &open.announcement);
         let newest = confirmed.rfind(|open| name.is_none_or(|name| open.contains(name)))?;

@@ -1,4 +1,4 @@
-//! What the catalog knows about each frontend's cache: which stocks it may hold, and when its lease ends.
+//! What the catalog knows about each frontend's cache: which stocks it may hold, and when its lease expires.
 //!
 //! A frontend handles the catalog's messages in order, and empties its cache when the link closes (lease rule R7). So
 //! an invalidation has taken effect before any lease or value that was sent after it, whether it was acknowledged or
@@ -26,13 +26,13 @@ struct Unacknowledged {
 /// The catalog's record of one frontend's cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct RemoteCache {
-    /// When the last lease of this cache ends, including the margin for clock drift.
+    /// When this cache's last lease expires, including the clock drift margin.
     pub(super) lease_end: MonotonicTime,
     /// The stocks that the cache may hold: those that were sent to it and not invalidated since.
     pub(super) stocks: BTreeSet<StockName>,
-    /// The invalidations that the frontend has not acknowledged yet, oldest first, without the `expired` ones.
+    /// Unacknowledged invalidations, oldest first, excluding the `expired` ones.
     unacknowledged: VecDeque<Unacknowledged>,
-    /// The number of earlier invalidations that are not acknowledged either, but whose leases have ended.
+    /// The number of earlier unacknowledged invalidations whose leases have expired.
     expired: u64,
     /// The stocks whose new values the frontend wants as soon as they are exposed.
     pub(super) prefetch: Vec<StockName>,
@@ -42,7 +42,7 @@ pub(super) struct RemoteCache {
     is_closed: bool,
 }
 
-/// The records of all caches. The map is ordered, so that every run of the model checker visits them in the same order.
+/// The records of all caches. The map is ordered to keep the model checker deterministic.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Caches {
     pub(super) by_id: BTreeMap<CacheId, RemoteCache>,
@@ -65,8 +65,7 @@ impl Caches {
         self.by_id.get_mut(&id).filter(|cache| !cache.is_closed).expect("a closed link sends no messages")
     }
 
-    /// Marks a link as closed. The frontend may not have noticed that yet, so its record stays until its lease has
-    /// ended.
+    /// Marks a link as closed. The frontend may not have noticed that yet, so its record stays until its lease expires.
     pub(super) fn close(&mut self, id: CacheId) {
         if let Some(cache) = self.by_id.get_mut(&id) {
             cache.is_closed = true;
@@ -113,10 +112,10 @@ impl Caches {
     }
 
     /// The caches that may still return an invalidated stock for which `is_changing` holds. Each comes with the time at
-    /// which its lease for such values ends.
+    /// which its lease for such values expires.
     ///
-    /// All unacknowledged invalidations count, and not only the last one: a stock that an announcement has invalidated
-    /// is not named again when its change follows.
+    /// All unacknowledged invalidations count, not just the last one: a stock invalidated by an announcement is not
+    /// invalidated again when its change follows.
     pub(super) fn awaited(
         &self,
         is_changing: impl Fn(StockName) -> bool,
@@ -131,7 +130,7 @@ impl Caches {
         })
     }
 
-    /// Cleans up after leases that have ended by `now`. The record of a closed link is removed once its lease is over,
+    /// Cleans up after leases that expired by `now`. The record of a closed link is removed once its lease expires,
     /// because that frontend can no longer serve from its cache.
     pub(super) fn forget_past(&mut self, now: MonotonicTime) {
         self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
@@ -139,8 +138,8 @@ impl Caches {
             while cache.unacknowledged.pop_front_if(|sent| sent.until <= now).is_some() {
                 cache.expired += 1;
             }
-            // All times in the past mean the same: "over". Setting them to zero changes no behaviour, but lets the
-            // model checker (a test that explores all states) recognise states that differ only in such times.
+            // All past times mean "expired". Zeroing them does not change behaviour, but lets the model checker (a test
+            // that explores all states) deduplicate states that differ only in such times.
             if cache.lease_end <= now {
                 cache.lease_end = MonotonicTime::ZERO;
             }

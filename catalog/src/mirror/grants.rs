@@ -1,14 +1,14 @@
 //! The leases that leaders have granted to the catalog.
 //!
-//! Each lease names a log index, its *floor*. The catalog may use the lease only after it has exposed that index (lease
-//! rule R2). The newest lease is therefore not always usable, and the catalog keeps several.
+//! Each lease carries a log index, its *floor*. The catalog may use the lease only after it has exposed that index
+//! (lease rule R2). The newest lease is therefore not always usable, and the catalog keeps several.
 
 use std::time::Duration;
 
 use bazaar_protocol::MonotonicTime;
 
-/// The maximum number of leases that are kept. Beyond it, the oldest is dropped. That is safe: at worst, the catalog
-/// stops serving lookups earlier.
+/// The maximum number of leases retained. Beyond it, the oldest is dropped. That is safe: at worst, the catalog stops
+/// serving lookups earlier.
 const GRANTS_MAX: usize = 64;
 
 /// One lease from a leader.
@@ -24,11 +24,11 @@ struct Grant {
 pub(super) struct Grants(Vec<Grant>);
 
 impl Grants {
-    /// Adds a lease, and removes those that have expired or that it replaces. The lease lasts until `end`, and may be
-    /// used once lookups see the log index `floor`.
+    /// Adds a lease and removes expired or superseded ones. The lease lasts until `end`, and may be used once lookups
+    /// see the log index `floor`.
     pub(super) fn add(&mut self, floor: u64, end: MonotonicTime, now: MonotonicTime) {
-        // One lease replaces another only if it is usable as early and lasts as long. Under load, the floor of the newest
-        // lease is often not exposed yet, and lookups would fail after each renewal without the older ones.
+        // One lease supersedes another only if it is usable as early and lasts as long. Under load, the floor of the
+        // newest lease is often not exposed yet, and lookups would fail after each renewal without the older ones.
         if end <= now || self.0.iter().any(|grant| grant.floor <= floor && grant.end >= end) {
             return;
         }
@@ -53,7 +53,7 @@ impl Grants {
         self.0.sort_unstable();
     }
 
-    /// Whether any lease has not expired yet, even one whose floor the catalog has not exposed.
+    /// Whether any lease is still valid, even one whose floor the catalog has not exposed.
     pub(super) fn any(&self, now: MonotonicTime) -> bool {
         self.0.iter().any(|grant| grant.end > now)
     }

@@ -14,13 +14,13 @@ use bazaar_shop::{
 
 use super::{BatchVerdict, Change, Mirror, StockUpdate};
 
-/// The highest version that a stock may have. JSON numbers are exact up to this value, and a million changes per second
-/// would need centuries to reach it.
+/// The maximum stock version. JSON numbers are exact up to this value, and a million changes per second would need
+/// centuries to reach it.
 const STOCK_VERSION_MAX: u64 = 1 << 53;
 
 impl Mirror {
-    /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the log index
-    /// of the copy, and if each change continues the version of its stock (lease rule R9).
+    /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the copy's
+    /// log index, and if each change continues the version of its stock (lease rule R9).
     ///
     /// # Errors
     /// `invalid_request` if the batch contradicts itself.
@@ -39,8 +39,8 @@ impl Mirror {
         }
         if *previous != self.applied {
             // A batch that starts later leaves a gap, for example after a crash that lost writes. Stocks that changed
-            // only in the gap would stay old. A batch that starts earlier was duplicated or reordered. Its changes are
-            // merged, so the new part cannot be checked on its own. In both cases the copy stays as it is, and the
+            // only in the gap would stay stale. A batch that starts earlier was duplicated or reordered. Its changes
+            // are merged, so the new part cannot be checked on its own. In both cases the copy is unchanged, and the
             // reply tells the leader where to start.
             return Ok(BatchVerdict::Apply(self.empty_change()));
         }
@@ -52,7 +52,7 @@ impl Mirror {
             if !self.is_continued_by(change) || !is_in_range(&change.stock) || records > STOCKS_MAX {
                 // The copy and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
                 // nothing keeps the copy below `through`, so the leader's inventory will be accepted as newer. If that
-                // inventory gets lost, the next batch ends up here again, also after a restart or an election.
+                // inventory is lost, the next batch ends up here again, even after a restart or an election.
                 return Ok(BatchVerdict::NeedsInventory(*change));
             }
         }
@@ -60,24 +60,24 @@ impl Mirror {
         Ok(BatchVerdict::Apply(Change { through: *through, update }))
     }
 
-    /// Returns a change that leaves the copy as it is, for a batch that is skipped.
+    /// Returns a no-op change for a skipped batch.
     ///
-    /// A restarted catalog exposes nothing until all earlier leases have ended (lease rule R6), and this change waits
-    /// for that like any other. The reply then tells the leader what is exposed, so the leader need not ask again.
+    /// A restarted catalog exposes nothing until all earlier leases expire (lease rule R6), and this change waits for
+    /// that like any other. The reply then tells the leader what is exposed, so the leader need not ask again.
     pub fn empty_change(&self) -> Change {
         Change { through: self.applied, update: StockUpdate::Changed(Vec::new()) }
     }
 
-    /// Whether `change` follows directly on the copy: its previous version must be the version that the copy has of
-    /// that stock (`None` for a new stock), and its new version must be higher.
+    /// Whether `change` directly follows the copy: its previous version must equal the copy's version of that stock
+    /// (`None` for a new stock), and its new version must be higher.
     fn is_continued_by(&self, change: &StockChange) -> bool {
-        // Removed stocks count, because their versions go on when they are listed again.
+        // Removed stocks count, because their versions continue when they are relisted.
         let own = self.record(change.stock.name).map(|stock| stock.version);
         change.previous_version == own && change.stock.version > own.unwrap_or(0)
     }
 
     /// Whether `inventory` should replace the copy. It does only if its log index is higher, so that lookups never
-    /// return to older values.
+    /// regress to older values.
     ///
     /// # Errors
     /// `invalid_request` if it has too many stocks or a number that is out of range.
@@ -88,7 +88,7 @@ impl Mirror {
             return Err(ApiError::invalid(text));
         }
         if let Some(Stock { name, .. }) = inventory.stocks.iter().find(|stock| !is_in_range(stock)) {
-            return Err(ApiError::invalid(format!("invalid inventory: a number of stock {name} is out of range")));
+            return Err(ApiError::invalid(format!("invalid inventory: stock {name} has a value out of range")));
         }
         Ok(inventory.index > self.applied)
     }

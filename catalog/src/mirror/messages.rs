@@ -11,7 +11,7 @@ use bazaar_shop::{Stock, StockChange, StockName};
 /// The inventory as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InventoryCopy {
-    /// The log index up to which changes are in the copy.
+    /// The last log index applied to the copy.
     pub applied: u64,
     pub stocks: BTreeMap<StockName, Stock>,
 }
@@ -25,7 +25,7 @@ pub enum BatchVerdict {
     NeedsInventory(StockChange),
 }
 
-/// A checked change of the copy, to store and then expose.
+/// A validated change to the copy, ready to be stored and then exposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The log index of the copy after the change.
@@ -34,7 +34,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns the change that removes all stocks and sets the log index back to 0.
+    /// Returns the change that removes all stocks and resets the log index to 0.
     pub fn to_empty() -> Self {
         Self { through: 0, update: StockUpdate::All(BTreeMap::new()) }
     }
@@ -51,7 +51,7 @@ impl From<InventorySnapshot> for Change {
 /// The stocks that a [`Change`] writes: some of them, or all.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StockUpdate {
-    /// New and changed stocks, sorted by name. All others stay.
+    /// New and changed stocks, sorted by name. All others are unchanged.
     Changed(Vec<Stock>),
     /// A new inventory.
     All(BTreeMap<StockName, Stock>),
@@ -66,7 +66,7 @@ impl StockUpdate {
         }
     }
 
-    /// Whether this update may change the stock `name`. A whole inventory may change any stock.
+    /// Whether this update may change the stock `name`. A full inventory may change any stock.
     pub(super) fn contains(&self, name: StockName) -> bool {
         match self {
             Self::Changed(stocks) => stocks.binary_search_by_key(&name, |stock| stock.name).is_ok(),
@@ -81,6 +81,6 @@ pub enum Advance {
     /// No change is pending any more. If a new inventory was exposed, this holds the old one, so that the caller can
     /// free its memory after releasing the lock.
     Exposed(Option<BTreeMap<StockName, Stock>>),
-    /// The change waits for acknowledgements. Call `advance` again at this time at the latest.
+    /// The change is waiting for acknowledgements. Call `advance` again no later than this.
     Waits(MonotonicTime),
 }

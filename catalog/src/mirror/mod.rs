@@ -1,7 +1,7 @@
 //! The catalog's copy of the inventory, and the rules that say when lookups may see a change.
 //!
 //! Frontends cache stocks. If the catalog showed a new quantity while a cache still returned the old one, a client
-//! could see the quantity go back. So a change has two steps. It is *applied* when the catalog has stored it, and
+//! could see the quantity revert. So a change has two steps. It is *applied* when the catalog has stored it, and
 //! *exposed* when lookups return it. In between, the change is *pending*, and waits until no cache can return the old
 //! value.
 //!
@@ -83,13 +83,13 @@ pub struct Mirror {
     exposed: u64,
     /// The stocks as of `exposed`.
     stocks: BTreeMap<StockName, Stock>,
-    /// The checksum of `stocks`, with which the leader verifies this copy.
+    /// The checksum of `stocks`, which the leader uses to verify this copy.
     checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
     /// The entries that are announced but not exposed yet.
     announcements: Announcements,
-    /// The leases that the catalog has from the leader.
+    /// The leases granted by the leader.
     grants: Grants,
     /// The lease of each frontend, and the stocks that its cache may hold.
     caches: Caches,
@@ -100,7 +100,7 @@ pub struct Mirror {
 
 impl Mirror {
     /// Creates the mirror of a catalog that starts at `now` with the stored `copy`. The mirror stays silent until all
-    /// leases from an earlier process have ended.
+    /// leases from an earlier process expire.
     pub fn new(leases: LeaseConfig, copy: InventoryCopy, now: MonotonicTime) -> Self {
         let silence = leases.granted(leases.ttl());
         Self {
@@ -117,7 +117,7 @@ impl Mirror {
         }
     }
 
-    /// The log index up to which changes are in the copy.
+    /// The last log index applied to the copy.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -127,7 +127,7 @@ impl Mirror {
         self.exposed
     }
 
-    /// The number of exposed stocks, without removed ones.
+    /// The number of exposed stocks, excluding removed ones.
     pub fn stock_count(&self) -> usize {
         self.stocks.values().filter(|stock| stock.is_listed()).count()
     }
@@ -157,18 +157,18 @@ impl Mirror {
         self.caches.close(cache);
     }
 
-    /// Forgets closed links whose leases have ended.
+    /// Forgets closed links whose leases have expired.
     pub fn tick(&mut self, now: MonotonicTime) {
         self.caches.forget_past(now);
     }
 
-    /// Forgets a frontend that has emptied its cache and is stopping. No change waits for its lease any more.
+    /// Forgets a frontend that has emptied its cache and is stopping. Changes no longer wait for its lease.
     pub fn leave(&mut self, cache: CacheId) {
         self.caches.by_id.remove(&cache);
     }
 
     /// Records that an entry is about to change some stocks, and returns the invalidations to send. A later
-    /// [`Self::take_confirmations`] tells when they have taken effect.
+    /// [`Self::take_confirmations`] reports when they have taken effect.
     pub fn announce(&mut self, announcement: Announcement) -> Vec<(CacheId, InvalidatedStocks)> {
         match self.announcements.add(announcement, self.exposed) {
             Some(open) => self.caches.invalidate(&InvalidatedStocks::Named(open.stocks.clone())),
@@ -180,10 +180,10 @@ impl Mirror {
     /// those stocks wait (lease rule R12).
     pub fn take_confirmations(&mut self, now: MonotonicTime) -> Vec<Announcement> {
         if now < self.silent_until {
-            // Frontends that this process does not know may have any stock in their caches (lease rule R6).
+            // Frontends unknown to this process may have any stock in their caches (lease rule R6).
             return Vec::new();
         }
-        // A cache that holds up the pending change would hold up the lookups of later entries too.
+        // A cache that blocks the pending change would block lookups of later entries too.
         let is_pending = |name| self.pending.as_ref().is_some_and(|pending| pending.contains(name));
         let is_cached = |open: &Announcement| {
             self.caches.awaited(|name| open.contains(name) || is_pending(name), now).next().is_some()
@@ -191,13 +191,13 @@ impl Mirror {
         self.announcements.confirm(is_cached, now)
     }
 
-    /// Makes a checked and stored change the pending one. A later [`Self::advance`] exposes it.
+    /// Makes a validated and stored change the pending one. A later [`Self::advance`] exposes it.
     ///
     /// Returns the invalidations to send. Frontends without a lease get them too, because they keep their cached stocks
-    /// and use them again under their next lease.
+    /// and reuse them under their next lease.
     ///
     /// # Panics
-    /// If another change is pending, or the change would move the copy back.
+    /// If another change is pending, or the change would move the copy backwards.
     pub fn begin(&mut self, change: Change) -> Vec<(CacheId, InvalidatedStocks)> {
         assert!(self.pending.is_none(), "a change is exposed before the next one begins");
         assert!(change.through >= self.applied, "the copy never moves back");
@@ -210,29 +210,29 @@ impl Mirror {
     /// Discards the copy, because it does not match the leader's log (lease rule R11). Returns the change that empties
     /// the copy and all caches; the caller must store it and pass it to [`Self::begin`].
     ///
-    /// The catalog then behaves as after a start with an empty disk: it is silent until all leases have ended. So even
+    /// The catalog then behaves as if it had started with an empty disk: it is silent until all leases expire. So even
     /// a false alarm cannot make a lookup return an older value.
     pub fn discard(&mut self, now: MonotonicTime) -> Change {
         assert!(self.pending.is_none(), "a change is exposed before the next one begins");
         self.silent_until = now.plus(self.leases.granted(self.leases.ttl()));
         self.applied = 0;
         self.exposed = 0;
-        // Their terms and indexes are those of the other log, so they might never end.
+        // Their terms and indexes come from the other log, so they might never end.
         self.announcements = Announcements::default();
         Change::to_empty()
     }
 
-    /// Records that a frontend has handled an invalidation. `prefetch` names the stocks whose new values the frontend
+    /// Records that a frontend handled an invalidation. `prefetch` lists the stocks whose new values the frontend
     /// wants; [`Self::take_prefetches`] returns them once the change is exposed.
     pub fn acknowledge(&mut self, cache: CacheId, prefetch: Vec<StockName>) {
         self.caches.acknowledge(cache);
         let wanted = &mut self.caches.get(cache).prefetch;
         wanted.extend(prefetch);
-        // A stock that is left out here costs only a cache miss.
+        // Omitting a stock here only costs a cache miss.
         wanted.truncate(PREFETCHES_MAX);
     }
 
-    /// Returns the caches that hold up the pending change: their frontends have not acknowledged its invalidation, and
+    /// Returns the caches blocking the pending change: their frontends have not acknowledged its invalidation, and
     /// still have a lease from before it.
     pub fn awaited(&self, now: MonotonicTime) -> Vec<CacheId> {
         self.caches.awaited(|name| self.is_pending(name), now).map(|(cache, _)| cache).collect()
@@ -244,7 +244,7 @@ impl Mirror {
     }
 
     /// Makes the pending change visible to lookups, if no frontend can return the old values any more (lease rule R8).
-    /// Otherwise it returns the time at which to try again.
+    /// Otherwise returns when to retry.
     pub fn advance(&mut self, now: MonotonicTime) -> Advance {
         self.caches.forget_past(now);
         if self.pending.is_none() {
@@ -252,14 +252,14 @@ impl Mirror {
             return Advance::Exposed(None);
         }
         if now < self.silent_until {
-            // The catalog has just started or discarded its copy. Frontends that it knows nothing about may still serve
-            // from their caches under earlier leases, so wait until those have ended (lease rule R6).
+            // The catalog has just started or discarded its copy. Unknown frontends may still serve from their caches
+            // under earlier leases, so wait until those expire (lease rule R6).
             return Advance::Waits(self.silent_until);
         }
         if let Some(first_end) = self.caches.awaited(|name| self.is_pending(name), now).map(|(_, until)| until).min() {
             // Some frontend has not acknowledged its invalidation, and still has a lease. If lookups returned the new
             // value now, a client could see it and then the old one from that cache. So wait, and check again when the
-            // first of these leases ends.
+            // first of these leases expires.
             return Advance::Waits(first_end);
         }
         self.exposed = self.applied;
@@ -279,8 +279,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the new values that each frontend has asked for, and records that its cache holds them. Returns nothing
-    /// while a change is pending, and keeps back the stocks that are announced.
+    /// Returns the new values that each frontend requested, and records that its cache holds them. Returns nothing
+    /// while a change is pending, and withholds announced stocks.
     pub fn take_prefetches(&mut self) -> Vec<(CacheId, Vec<Stock>)> {
         if self.pending.is_some() {
             return Vec::new();
@@ -297,24 +297,23 @@ impl Mirror {
         prefetches
     }
 
-    /// Records a lease from the leader, for which the catalog has asked at `asked_at`.
+    /// Records a lease from the leader, requested at `asked_at`.
     pub fn lease_granted(&mut self, asked_at: MonotonicTime, grant: LeaseGrant, now: MonotonicTime) {
-        // The lease is counted from the request, so it ends here no later than at the leader, which counts from its
-        // grant. Counting from the response would let a delayed response extend the lease beyond the time for which the
-        // leader waits.
+        // The lease is measured from the request, so it expires here no later than on the leader, which measures from
+        // the grant. Measuring from the response would let a delayed response extend the lease past the leader's wait.
         self.grants.add(grant.floor, asked_at.plus(grant.duration), now);
     }
 
     /// Grants a lease to the frontend that owns `cache`, and returns its duration. The frontend may serve lookups from
     /// its cache for that long. Returns `None` if the catalog has no usable lease from the leader.
     pub fn renew(&mut self, cache: CacheId, now: MonotonicTime) -> Option<Duration> {
-        // The duration has two limits. It must not exceed the rest of the catalog's own lease, because the leader knows
-        // nothing of frontends and waits only for the catalog's lease (lease rule R2). And it must not exceed the
-        // configured lease duration (`ttl`), because a restarted catalog waits only that long for old leases to end
+        // The duration has two limits. It must not exceed the remainder of the catalog's own lease, because the leader
+        // is unaware of frontends and waits only for the catalog's lease (lease rule R2). And it must not exceed the
+        // configured lease duration (`ttl`), because a restarted catalog waits only that long for old leases to expire
         // (lease rule R6).
         let duration = self.own_lease(now)?.min(self.leases.ttl());
-        // Record until when a change may have to wait for this frontend. `granted` adds a safety margin, because the
-        // frontend's clock may be slower than this one. The recorded end never moves back, because the frontend keeps
+        // Record how long a change may have to wait for this frontend. `granted` adds a safety margin, because the
+        // frontend's clock may be slower than this one. The recorded expiry never decreases, because the frontend keeps
         // the longest of its leases.
         let cache = self.caches.get(cache);
         cache.lease_end = cache.lease_end.max(now.plus(self.leases.granted(duration)));
@@ -345,13 +344,13 @@ impl Mirror {
     }
 
     /// Looks up a stock for a frontend. If the frontend may cache the result, this records that its cache holds the
-    /// stock, so that the next change of the stock invalidates it. If the lookup must wait, a later
+    /// stock, so that the next change to the stock invalidates it. If the lookup must wait, a later
     /// [`Self::take_awaited`] returns its result.
     pub fn fetch(&mut self, cache: CacheId, fetch: Fetch, now: MonotonicTime) -> Reading<Option<Stock>> {
         self.fetch_after(cache, fetch, self.entry_to_await(Some(fetch.name)), now)
     }
 
-    /// Returns the results of the frontends' lookups that need not wait any longer.
+    /// Returns the results of frontend lookups that are no longer blocked.
     pub fn take_awaited(&mut self, now: MonotonicTime) -> BTreeMap<CacheId, Vec<AwaitedReading>> {
         let waiting = self.caches.by_id.iter_mut().filter(|(_, cache)| !cache.waits.is_empty());
         let waiting: Vec<_> = waiting.map(|(id, cache)| (*id, std::mem::take(&mut cache.waits))).collect();
@@ -380,8 +379,8 @@ impl Mirror {
         if let Serving::Awaits(entry) = reading.serving {
             *self.caches.get(cache).waits.entry(Wait { entry, name }).or_default() |= for_cache;
         }
-        // While a change of this stock is pending or announced, its invalidations were already sent. Nothing would
-        // remove the old value from the cache in time, so the frontend must not cache it (lease rules R8 and R12).
+        // While a change to this stock is pending or announced, its invalidations were already sent. Nothing would
+        // evict the old value from the cache in time, so the frontend must not cache it (lease rules R8 and R12).
         let is_changing = self.is_pending(name) || self.announcements.contains(name);
         let cacheable = for_cache && reading.value.is_some() && !is_changing;
         if cacheable {
@@ -391,7 +390,7 @@ impl Mirror {
     }
 
     /// Looks up a stock for a reader that will not cache the result. If the entry `awaited` is not visible yet, the
-    /// result says to wait. [`Self::entry_to_await`] names that entry when the lookup arrives.
+    /// result says to wait. [`Self::entry_to_await`] returns that entry when the lookup arrives.
     pub fn peek(&self, name: StockName, awaited: Option<LogPosition>, now: MonotonicTime) -> Reading<Option<Stock>> {
         let serving = self.serving_after(awaited, now);
         Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving }
@@ -416,21 +415,21 @@ impl Mirror {
     /// The announced entry, if any, for which a lookup that arrives now must wait, because the leader may have
     /// acknowledged its trades already (lease rule R12). `name` is the stock, or `None` for a list.
     ///
-    /// Ask only once for each lookup, or a stock that is traded all the time would starve it. That is enough: trades
-    /// whose announcements are confirmed later were not acknowledged before the lookup began.
+    /// Call this only once per lookup, or a continuously traded stock would starve it. That is enough: trades whose
+    /// announcements are confirmed later were not acknowledged before the lookup started.
     pub fn entry_to_await(&self, name: Option<StockName>) -> Option<LogPosition> {
         self.announcements.newest_confirmed(name)
     }
 
-    /// Like [`Self::serving`], for a lookup to which [`Self::entry_to_await`] has returned `awaited`.
+    /// Like [`Self::serving`], for a lookup for which [`Self::entry_to_await`] returned `awaited`.
     pub fn serving_after(&self, awaited: Option<LogPosition>, now: MonotonicTime) -> Serving {
         let serving = self.serving(now);
         if serving == Serving::Yes
             && let Some(entry) = awaited
             && let Some(since) = self.announcements.confirmed_at(entry)
         {
-            // An entry that no quorum stores can stay open indefinitely. So after a while, its lookups are refused
-            // instead, and the frontends ask the leader.
+            // An entry that never reaches a quorum can stay open indefinitely. So after a while, its lookups are
+            // rejected instead, and the frontends fall back to the leader.
             return if now.since(since) < self.leases.ttl() { Serving::Awaits(entry) } else { Serving::Behind };
         }
         serving

@@ -7,7 +7,7 @@ use bazaar_protocol::MonotonicTime;
 use super::Mirror;
 
 impl Mirror {
-    /// Removes expired leases and sets past times to zero, so that states which behave alike from `now` on are equal.
+    /// Removes expired leases and zeroes past times, so that states which behave identically from `now` on are equal.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.forget_past(now);
         self.caches.forget_past(now);
@@ -22,8 +22,8 @@ impl Mirror {
     }
 }
 
-/// Hashes the state for the model checker. The settings never change and the checksum follows from the stocks, so both
-/// are left out.
+/// Hashes the state for the model checker. The settings never change and the checksum is derived from the stocks, so
+/// both are omitted.
 impl Hash for Mirror {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.applied, self.exposed, self.silent_until).hash(state);

@@ -76,7 +76,7 @@ impl Context {
     /// Builds the context from the global flags. `data` is the value of `--data`, if the command controls a local
     /// cluster.
     ///
-    /// This also records which cluster the user has selected, so that commands in hints can name the same one.
+    /// Also records the selected cluster so that suggested commands target it.
     pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, purpose: Purpose) -> Result<Self> {
         let has_url = args.url.is_some();
         let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
@@ -129,8 +129,8 @@ impl Context {
         Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), Purpose::Requests)
     }
 
-    /// Fails if the user gave no `--url` and there is no configuration file. Commands that write call this first,
-    /// because any cluster could be listening at the default address.
+    /// Fails if `--url` is not set and there is no configuration file. Commands that write call this first, because any
+    /// cluster could be listening at the default address.
     pub(crate) fn must_name_cluster(&self) -> Result<()> {
         if self.args.url.is_none() && !self.config.exists() {
             let why = "cannot tell which cluster you mean; run this in its checkout, or add --config or --url";
@@ -139,10 +139,10 @@ impl Context {
         Ok(())
     }
 
-    /// Fails if `--url` and the configuration file name different clusters. Commands that write to the addresses in the
-    /// configuration call this first, so that they do not change a cluster that the user did not mean.
+    /// Fails if `--url` and the configuration file refer to different clusters. Commands that write to the addresses in
+    /// the configuration call this first, so that they do not change the wrong cluster.
     ///
-    /// If the ids of the clusters cannot be compared, this passes only if the user gave `--config` explicitly.
+    /// If the cluster ids cannot be compared, this passes only with an explicit `--config`.
     pub(crate) async fn must_match_url(&self) -> Result<()> {
         if self.is_default_url {
             return Ok(());
@@ -156,7 +156,7 @@ impl Context {
         };
         if !matches {
             let why = format!(
-                "this would change the cluster of {}, but {} is not known to belong to it; name the right configuration \
+                "this would change the cluster of {}, but {} is not known to belong to it; pass the right configuration \
                  with --config",
                 self.config.display(),
                 self.frontend.url()
@@ -177,7 +177,7 @@ impl Context {
         Ok(Self { frontend, ..self.clone() })
     }
 
-    /// Awaits a request to the frontend. If that takes long, the user is told what the command is waiting for.
+    /// Awaits a frontend request, printing a note if it is slow.
     pub async fn wait_for<T>(&self, request: impl Future<Output = T>) -> T {
         self.printer.wait_for(&format!("a response from {}", self.frontend.choose().await), request).await
     }
@@ -197,7 +197,7 @@ impl Context {
         Ok(())
     }
 
-    /// Reads the cluster's configuration. Fails if the token would travel unprotected to one of the addresses in it.
+    /// Reads the cluster's configuration. Fails if the token would be exposed in transit to one of the addresses in it.
     pub fn cluster(&self) -> Result<ClusterConfig> {
         let config = read_cluster_config(&self.config)?;
         let access = self.frontend.access();
@@ -213,8 +213,8 @@ impl Context {
 
 /// Finds the address of the frontend's public listener. Without a configuration file, that is the default address.
 ///
-/// `is_explicit` says that the user gave `--config`. The file must then be readable, because the default address could
-/// belong to another cluster.
+/// `is_explicit` means that the user passed `--config`. The file must then be readable, because the default address
+/// could belong to another cluster.
 fn frontend_address(config: &Path, is_explicit: bool) -> Result<SocketAddr> {
     let in_file = if !is_explicit && !config.exists() {
         FrontendConfig::default().public
@@ -226,8 +226,8 @@ fn frontend_address(config: &Path, is_explicit: bool) -> Result<SocketAddr> {
     Ok(reachable(variable.unwrap_or(in_file)))
 }
 
-/// Turns the address on which a process listens into one to which this machine can connect. A wildcard such as
-/// `0.0.0.0` becomes the loopback address, which is also the address in the process's certificate.
+/// Converts a listen address into one that this machine can connect to. A wildcard such as `0.0.0.0` becomes the
+/// loopback address, which is also the address in the process's certificate.
 pub(crate) fn reachable(mut listener: SocketAddr) -> SocketAddr {
     match listener.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => listener.set_ip(Ipv4Addr::LOCALHOST.into()),

@@ -20,9 +20,9 @@
 //! # Invariants
 //!
 //! - A command, and any command that it suggests, acts on the cluster that the user has selected.
-//! - If the outcome of a trade is unknown, the error says so, and names the idempotency key for a safe retry.
+//! - If the outcome of a trade is unknown, the error says so and includes the idempotency key for a safe retry.
 //! - A token leaves the machine only with TLS, unless the user allows otherwise.
-//! - Results go to stdout. Notes and errors go to stderr, and the exit code tells the kind of failure.
+//! - Results go to stdout. Notes and errors go to stderr, and the exit code indicates the kind of failure.
 //!
 //! # An example
 //!

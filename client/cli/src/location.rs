@@ -18,8 +18,8 @@ pub const CONFIG_DEFAULT: &str = "config/cluster.toml";
 const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
 /// The environment variable in which `scripts/cluster` passes the path of its checkout.
 const CHECKOUT_VARIABLE: &str = "BAZAAR_CHECKOUT";
-/// The file in a data directory that names the configuration with which the cluster was last started. A relative path
-/// in it starts at the parent of the data directory, so that it stays right when a checkout is copied or moved.
+/// The file in a data directory that records the configuration with which the cluster was last started. A relative path
+/// in it is resolved against the data directory's parent, so that it stays valid when a checkout is copied or moved.
 pub(crate) const CONFIG_NOTE: &str = "run/config";
 
 /// Chooses the configuration file for a command without `--config`. That is the file with which the cluster in `data`
@@ -32,7 +32,7 @@ pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
 /// Searches for a configuration file: in the checkout that contains the current directory, then in the checkout that
 /// contains this binary, and then in `/etc/bazaar`.
 ///
-/// If the user gave `--url` (`has_url`), the cluster is already named, so parent directories are not searched.
+/// With `--url` (`has_url`), the cluster is already identified, so parent directories are not searched.
 pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_DEFAULT).exists() {
         return CONFIG_DEFAULT.into();
@@ -62,8 +62,8 @@ pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
     Some(resolved(data).parent()?.join(noted))
 }
 
-/// Chooses the data directory for a command without `--data`. It is called `data`, and lies beside the configuration
-/// file, or beside the file's directory if that is called `config`.
+/// Chooses the data directory for a command without `--data`. It is called `data` and is next to the configuration
+/// file, or next to the file's directory if that is called `config`.
 pub(crate) fn implied_data(config: &Path) -> PathBuf {
     // Data does not belong in /etc. So with the installed configuration, use `data` in the current directory.
     if config == Path::new(CONFIG_INSTALLED) {
@@ -83,8 +83,8 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
     match (path.canonicalize(), path.parent(), path.file_name()) {
         (Ok(found), ..) => found,
         (Err(error), Some(parent), Some(name)) => match fs::read_link(&path) {
-            // The path is a link to a deleted directory, so follow the link by hand. A loop of links gives another
-            // error than `NotFound`, so this recursion ends.
+            // The path is a dangling symlink, so follow it manually. A symlink loop gives an error other than
+            // `NotFound`, so the recursion terminates.
             Ok(target) if error.kind() == ErrorKind::NotFound => resolved(&parent.join(target)),
             _ => resolved(parent).join(name),
         },

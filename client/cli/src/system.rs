@@ -1,4 +1,4 @@
-//! Everything that differs between operating systems. The rest of the CLI needs only POSIX.
+//! Platform-specific code. The rest of the CLI needs only POSIX.
 
 use std::{fs, io, os::unix::ffi::OsStrExt, path::Path, thread::sleep, time::Duration};
 
@@ -6,12 +6,11 @@ use anyhow::{Context as _, Result};
 use rustix::process::{getpgid, test_kill_process};
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
-/// While a process executes a new binary, its environment appears empty for a moment. So an empty environment is read
-/// again, up to this many times in all.
+/// The maximum number of attempts to read an environment, which briefly appears empty during exec.
 const ENVIRONMENT_READS_MAX: usize = 20;
 const ENVIRONMENT_PAUSE: Duration = Duration::from_millis(5);
 
-/// Whether a process runs, has been paused by a signal, or has exited and released its ports.
+/// Whether a process is running, has been paused by a signal, or has exited and released its ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
     Running,
@@ -43,11 +42,11 @@ fn is_exiting(pid: Pid) -> bool {
 /// Reads the state of a process. A process that is exiting counts as running until it has released its ports.
 pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
     let pid = Pid::from_u32(pid);
-    // Linux reports the state of the main thread only. Another thread may still wait for the disk and keep the ports
-    // open, so a zombie counts as exited only if it has no other threads.
+    // Linux reports the state of the main thread only. Another thread may still be blocked on disk I/O and keep the
+    // ports open, so a zombie counts as exited only if it has no other threads.
     let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
     Ok(match read_processes(ProcessesToUpdate::Some(&[pid]), UpdateKind::Never)?.process(pid).map(Process::status) {
-        // macOS hides a process as soon as it begins to exit, before it has closed its ports.
+        // macOS hides a process as soon as it starts exiting, before it has closed its ports.
         None if cfg!(target_os = "macos") && is_exiting(pid) => ProcessState::Running,
         None => ProcessState::Exited,
         Some(ProcessStatus::Zombie | ProcessStatus::Dead) if !has_other_threads() => ProcessState::Exited,
@@ -62,8 +61,8 @@ pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
 /// the children of a server, which have inherited the variable.
 pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<String>> {
     let Some(id) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) else { return Ok(None) };
-    // Skip the processes of containers, which Linux also shows: for them, the same path means another directory. Also
-    // skip processes that this user may not signal.
+    // Skip container processes, which Linux also shows: for them, the same path means a different directory. Also skip
+    // processes that this user may not signal.
     if !shares_namespace(pid, "pid") || test_kill_process(id).is_err() {
         return Ok(None);
     }
@@ -97,10 +96,10 @@ pub(crate) fn ignores_hangup() -> bool {
     if cfg!(target_os = "linux") {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        // `SigIgn` is a hexadecimal mask of the ignored signals. Its bit 0 stands for signal 1, SIGHUP.
+        // `SigIgn` is a hexadecimal mask of the ignored signals. Bit 0 is signal 1, SIGHUP.
         ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
     } else {
-        // Let a shell send SIGHUP to itself. A child inherits ignored signals, so the shell survives only if this
+        // Have a shell send SIGHUP to itself. A child inherits ignored signals, so the shell survives only if this
         // process ignores SIGHUP.
         std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|end| end.success())
     }

@@ -19,8 +19,8 @@ use crate::client::{ATTEMPTS_AT_ONCE_MAX, Bazaar};
 
 /// The connect timeout, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an unused connection is kept. This is well below the idle timeout of the frontends, so that no request uses
-/// a connection that the frontend is just closing.
+/// How long an idle connection is kept. Well below the frontend's idle timeout, so that a request never races with the
+/// frontend closing the connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client setting is invalid. The message says which.
@@ -39,7 +39,7 @@ pub struct Builder {
 }
 
 impl Bazaar {
-    /// Creates a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects at the
+    /// Creates a client for the frontend at `url`, such as `http://127.0.0.1:8080`, without a token. It connects on the
     /// first call.
     ///
     /// # Errors
@@ -72,13 +72,13 @@ impl Builder {
         Self { token: Some(token.into()), ..self }
     }
 
-    /// Trusts only the CA certificates in this PEM file instead of the system's. The file is
-    /// read once, so build a new client after it has changed.
+    /// Trusts only the CA certificates in this PEM file instead of the system's. The file is read once, so build a new
+    /// client when it changes.
     pub fn ca(self, file: impl Into<PathBuf>) -> Self {
         Self { ca: Some(file.into()), ..self }
     }
 
-    /// Allows the token to go to other machines without TLS, where anybody on the network can read it.
+    /// Allows sending the token to remote hosts without TLS, where anyone on the network can read it.
     pub fn token_over_http(self) -> Self {
         Self { token_over_http: true, ..self }
     }
@@ -109,8 +109,8 @@ impl Builder {
         Ok(Bazaar::of(self.bases(), Arc::new(transport), ATTEMPTS_AT_ONCE_MAX))
     }
 
-    /// Creates a client whose requests `transport` builds, for an application with its own HTTP client. The transport then
-    /// owns TLS, the token and the number of connections, so only the URLs of this builder count.
+    /// Creates a client that builds requests with `transport`, for applications with their own HTTP client. The
+    /// transport handles TLS, the token and the connection limit; only this builder's URLs are used.
     #[doc(hidden)]
     pub fn build_with(self, transport: crate::Transport) -> Result<Bazaar, SetupError> {
         check_urls(&self.urls)?;
@@ -122,7 +122,7 @@ impl Builder {
         self.urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
     }
 
-    /// The headers of every request. Fails if the token may not go to one of the frontends.
+    /// The default headers. Fails if the token must not be sent to one of the frontends.
     fn headers(&self) -> Result<HeaderMap, SetupError> {
         let Some(token) = self.token.as_deref().map(str::trim) else { return Ok(HeaderMap::new()) };
         if let Some(url) = self.urls.iter().find(|url| is_exposed(url) && !self.token_over_http) {
@@ -158,7 +158,7 @@ impl Builder {
 }
 
 impl fmt::Debug for Builder {
-    /// Leaves the token out, because this text may end up in a log.
+    /// Omits the token, because this output may be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder").field("urls", &self.urls).finish_non_exhaustive()
     }
@@ -187,7 +187,7 @@ fn check_urls(urls: &[String]) -> Result<(), SetupError> {
     }
 }
 
-/// Reads all certificates of a PEM file. There must be at least one.
+/// Reads all certificates from a PEM file. There must be at least one.
 fn read_ca_certificates(file: &std::path::Path) -> Result<RootCertStore, Box<dyn std::error::Error>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(file)? {
@@ -196,8 +196,8 @@ fn read_ca_certificates(file: &std::path::Path) -> Result<RootCertStore, Box<dyn
     if roots.is_empty() { Err("it has no certificate".into()) } else { Ok(roots) }
 }
 
-/// The proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`. It never gets requests for this machine. Requests
-/// without TLS use no proxy, because the proxy could read their token.
+/// The proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`. Local requests bypass it. So do plaintext requests,
+/// because the proxy could read their token.
 pub fn proxy_from_environment() -> Option<Proxy> {
     let variable = |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
     let direct = NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));

@@ -1,8 +1,8 @@
 //! Client state and the retry loop: which frontend gets an attempt, how long it waits, and what is retried.
 //!
-//! For example, a frontend dies before it responds to a trade. The client notes the failure. If it knows other frontends,
-//! the next attempt probes them and goes to one that is ready. That attempt has the same key, so it gets the first
-//! attempt's order if there was one.
+//! For example, a frontend dies before it responds to a trade. The client records the failure. If it knows other
+//! frontends, the next attempt probes them and goes to one that is ready. That attempt has the same key, so it gets the
+//! first attempt's order if there was one.
 
 use std::{
     fmt,
@@ -30,16 +30,15 @@ use crate::{
     retry::retrying,
 };
 
-/// How long a call starts new attempts, unless the user says otherwise.
+/// The default retry budget: how long a call keeps starting new attempts.
 const RETRY_DEFAULT: Duration = Duration::from_secs(30);
-/// How long the first attempt of a change waits for its response. This matters if the frontend runs, but the connection
-/// has died. It doubles with every attempt that times out, so that a large batch also crosses a slow network.
+/// The timeout for the first attempt of a change. It detects a dead connection to a running frontend. It doubles after
+/// each timeout, so that a large batch can complete on a slow network.
 const CHANGE_TIMEOUT_FIRST: Duration = Duration::from_secs(15);
-/// A client makes at most this many attempts at once, and others wait. Each needs a connection, so without a limit an
+/// The maximum number of concurrent attempts per client; others wait. Each needs a connection, so without a limit an
 /// outage would exhaust the process's file descriptors. Open feeds do not count.
 pub(crate) const ATTEMPTS_AT_ONCE_MAX: usize = 64;
-/// The timeout of a readiness probe. It must allow for three round trips, which a
-/// new TLS connection and one request take.
+/// The readiness probe timeout. It must cover three round trips: a new TLS connection plus one request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds a request to a URL, with the client's credentials.
@@ -52,7 +51,7 @@ pub fn new_key() -> IdempotencyKey {
     IdempotencyKey::new(&uuid::Uuid::now_v7().to_string()).expect("a short ASCII text")
 }
 
-/// Makes the id that all attempts of a call send as `X-Request-Id`.
+/// Generates the id that all attempts of a call send as `X-Request-Id`.
 pub(crate) fn new_request_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
@@ -70,11 +69,11 @@ pub enum CacheUse {
     Bypass,
 }
 
-/// The data of a response, and what its headers say. It dereferences to the data, so `reply.price` works.
+/// A response's data and header metadata. It dereferences to the data, so `reply.price` works.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Reply<T> {
-    /// The body of the response.
+    /// The response body.
     pub data: T,
     /// Whether the request was a retry: an earlier request with the same key already made this change.
     pub replayed: bool,
@@ -115,19 +114,18 @@ impl<T> Deref for Reply<T> {
     }
 }
 
-/// The frontends that a client knows, and which of them it uses now.
+/// The known frontends, and the one currently in use.
 struct Frontends {
     /// The base URLs, without trailing slashes. There is at least one.
     urls: Vec<String>,
     transport: Transport,
-    /// The index in `urls` of the frontend that gets the requests.
+    /// The index in `urls` of the current frontend.
     current: AtomicUsize,
-    /// Whether to probe the frontends before the next request. This is true at the start, and after a request has
-    /// failed.
+    /// Whether to probe the frontends before the next request. Set initially and after a failed request.
     is_due: AtomicBool,
-    /// Held during the probes, so that other calls wait for their result and do not go to a frontend that has failed.
+    /// Held while probing, so that other calls wait for the result instead of using a failed frontend.
     choosing: Mutex<()>,
-    /// An attempt holds one of these.
+    /// Each attempt holds one permit.
     permits: Semaphore,
 }
 
@@ -137,7 +135,7 @@ pub struct Bazaar {
     frontends: Arc<Frontends>,
     pub(crate) cluster: Option<Arc<str>>,
     pub(crate) accepts_stale: bool,
-    /// A feed has a connection of its own, and does not wait for other calls.
+    /// A feed has a dedicated connection and does not wait for other calls.
     is_for_feed: bool,
     retry: Duration,
 }
@@ -169,21 +167,21 @@ impl Bazaar {
     }
 
     /// Returns a clone whose calls start new attempts for this long. With zero, each call makes one attempt. An attempt
-    /// in flight is not cut short; see [the time limits](crate#time-limits).
+    /// in flight is not aborted; see [the time limits](crate#time-limits).
     #[must_use]
     pub fn retry_for(&self, retry: Duration) -> Self {
         Self { retry, ..self.clone() }
     }
 
-    /// Returns a clone that names the cluster from which you have an order number or a version, as in
-    /// [`Reply::cluster_id`]. If another cluster responds, for example after a restore, order reads and returns fail,
-    /// because the same number may mean another order there.
+    /// Returns a clone pinned to the cluster that issued an order number or a version, as in [`Reply::cluster_id`]. If
+    /// another cluster responds, for example after a restore, order reads and returns fail, because the same number may
+    /// identify a different order there.
     #[must_use]
     pub fn of_cluster(&self, cluster_id: Option<&str>) -> Self {
         Self { cluster: cluster_id.map(Into::into), ..self.clone() }
     }
 
-    /// Returns a clone whose reads of stocks accept stale values, and so also work while the catalog is down.
+    /// Returns a clone whose stock reads accept stale values, and so also work while the catalog is down.
     #[must_use]
     pub fn accept_stale(&self) -> Self {
         Self { accepts_stale: true, ..self.clone() }
@@ -199,16 +197,15 @@ impl Bazaar {
         &self.frontends.urls[self.frontends.current.load(Ordering::Relaxed)]
     }
 
-    /// The URLs of all frontends that this client knows.
+    /// The URLs of all known frontends.
     pub fn urls(&self) -> &[String] {
         &self.frontends.urls
     }
 
     /// Returns the URL of the frontend that will get the next request. Every call does this automatically.
     ///
-    /// If the client knows several frontends, it probes all of them at the start and after a failure, and takes the
-    /// first that reports ready. If none is ready, it takes one that at least responds, so that the user gets an
-    /// explanation.
+    /// With several frontends, the client probes all of them initially and after a failure, and picks the first that
+    /// reports ready. If none is ready, it falls back to one that responds, so that the user gets a useful error.
     #[doc(hidden)]
     pub async fn choose(&self) -> &str {
         let Frontends { urls, current, is_due, choosing, .. } = &*self.frontends;
@@ -242,7 +239,7 @@ impl Bazaar {
         send(request.timeout(PROBE_TIMEOUT)).await.map(drop)
     }
 
-    /// Makes the attempts of one call. `attempt` completes and sends a request that is addressed to a frontend.
+    /// Runs one call with retries. `attempt` completes and sends a request already addressed to a frontend.
     pub(crate) async fn call<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         method: Method,
@@ -255,8 +252,8 @@ impl Bazaar {
         let last_url = &std::sync::Mutex::new("");
         let once = || async move {
             let _permit = if self.is_for_feed { None } else { Some(self.frontends.permits.acquire().await) };
-            // The guard also acts if the caller drops the call. With a timeout that is shorter than ours, no call
-            // would otherwise get past a silent frontend.
+            // The guard also fires if the caller drops the call. Otherwise a caller with a shorter timeout than ours
+            // would never fail over from an unresponsive frontend.
             let mut guard = ChooseAgain(Some(self));
             let url = self.choose().await;
             *last_url.lock().expect("nothing panics with this lock") = url;
@@ -277,7 +274,7 @@ impl Bazaar {
         })
     }
 
-    /// Reads `path`, and turns the response into a result with `parse`.
+    /// Reads `path` and converts the response with `parse`.
     pub(crate) async fn read<T>(
         &self,
         path: &str,
@@ -288,7 +285,7 @@ impl Bazaar {
         Ok(self.call(Method::GET, path, &new_request_id(), attempt).await?)
     }
 
-    /// Reads `path`, and parses the data of the response.
+    /// Reads `path` and parses the response data.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
         self.read(path, |response| Reply::of(&response)).await
     }
@@ -303,7 +300,7 @@ impl Bazaar {
         self.post(path, key, &[(headers::IDEMPOTENCY_KEY, key.as_str())], body).await
     }
 
-    /// Posts a change with these headers. They or the body must make it safe to retry. `key` is for the error.
+    /// Posts a change with these headers. They or the body must make it safe to retry. `key` is for error reporting.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -328,7 +325,7 @@ impl Bazaar {
     }
 }
 
-/// When it is dropped with a client in it, that client probes its frontends again before the next attempt.
+/// A drop guard. If it still holds a client, that client probes its frontends again before the next attempt.
 struct ChooseAgain<'a>(Option<&'a Bazaar>);
 
 impl Drop for ChooseAgain<'_> {
@@ -337,7 +334,7 @@ impl Drop for ChooseAgain<'_> {
     }
 }
 
-/// Adds a header to `request` if there is a value for it.
+/// Adds a header to `request` if the value is present.
 fn with_header(request: RequestBuilder, name: &str, value: Option<&str>) -> RequestBuilder {
     match value {
         Some(value) => request.header(name, value),

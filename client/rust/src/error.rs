@@ -16,11 +16,11 @@ pub enum Error {
     /// The change has not happened, and never will under this key. To try again, use a new key.
     #[error("{0}")]
     Rejected(ApiError),
-    /// The change may have happened, or still may. Retry with the same key until it has another result.
+    /// The change may have happened, or still may. Retry with the same key until you get a different result.
     #[error("outcome unknown: {last}; retry safely with the key '{key}'")]
     #[non_exhaustive]
     UnknownOutcome {
-        /// The key of the change. For a batch, that of its first trade.
+        /// The change's idempotency key. For a batch, the first trade's key.
         key: IdempotencyKey,
         /// The last attempt.
         #[source]
@@ -30,22 +30,22 @@ pub enum Error {
     /// earlier calls with the same key. Fix the cause and keep the key, unless it was reused.
     #[error(transparent)]
     Failed(Box<FailedRequest>),
-    /// The cursor of a feed belongs to another cluster, for example after a restore. Discard what you have derived from
-    /// the feed. If you keep reading, it restarts from its first item.
+    /// The feed cursor belongs to another cluster, for example after a restore. Discard any state derived from the
+    /// feed. If you keep reading, it restarts from its first item.
     #[error("{0}")]
     FeedReset(String),
 }
 
 impl Error {
-    /// Decides what the caller of a change may conclude. `last` is the last attempt, and `may_have_happened` says
-    /// whether any attempt of the call may have been applied.
+    /// Classifies a failed change. `last` is the last attempt, and `may_have_happened` is whether any attempt may have
+    /// been applied.
     pub(crate) fn of_change(key: &IdempotencyKey, last: Box<FailedRequest>, may_have_happened: bool) -> Self {
         match &last.failure {
-            // The key belongs to another request of the caller, which may well have succeeded.
+            // The caller used this key for another request, which may have succeeded.
             Failure::Api(error) if error.kind == ErrorKind::KeyReused => Self::Failed(last),
             Failure::Api(error) if last.failure.is_rejection() => Self::Rejected(error.clone()),
-            // A refusal says nothing about earlier attempts: a token can be revoked after one that has succeeded. And
-            // in an outage, nobody can say what has become of an earlier call with this key.
+            // A rejection says nothing about earlier attempts: the token may have been revoked after one succeeded.
+            // During an outage, the outcome of an earlier call with this key is also unknown.
             failure if may_have_happened || failure.is_retryable() => Self::UnknownOutcome { key: key.clone(), last },
             _ => Self::Failed(last),
         }
@@ -84,7 +84,7 @@ impl From<Error> for Failure {
 pub struct FailedRequest {
     /// Where it was sent.
     pub url: String,
-    /// The `X-Request-Id` header, which all attempts of a call share. The server logs have it too.
+    /// The `X-Request-Id` header, which all attempts of a call share. It also appears in the server logs.
     pub request_id: String,
     /// Why it failed.
     pub failure: Failure,
@@ -110,16 +110,16 @@ impl std::error::Error for FailedRequest {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Failure {
-    /// No connection could be opened, so the server did not see the request. The text is the system's reason.
+    /// No connection could be opened, so the server did not see the request. The text is the OS error.
     #[error("refused")]
     Refused(String),
-    /// No response in time.
+    /// The request timed out.
     #[error("timeout")]
     Timeout,
     /// The TLS handshake failed. The server did not see the request, and a retry does not help.
     #[error("{}", tls_text(.0))]
     Untrusted(#[doc(hidden)] rustls::Error),
-    /// The connection broke, or the response is not valid.
+    /// The connection broke, or the response is invalid.
     #[error("{0}")]
     Broken(String),
     /// A bazaar process responded with an error.
@@ -135,7 +135,7 @@ pub enum Failure {
     },
 }
 
-/// Describes a failed TLS handshake. An alert means that the server has rejected us.
+/// Describes a failed TLS handshake. An alert means that the server rejected us.
 fn tls_text(error: &rustls::Error) -> String {
     match error {
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
@@ -146,7 +146,7 @@ fn tls_text(error: &rustls::Error) -> String {
     }
 }
 
-/// Describes an error response of a bazaar process.
+/// Describes an error response from a bazaar process.
 fn api_text(error: &ApiError) -> String {
     match error.kind {
         ErrorKind::Unauthenticated | ErrorKind::Forbidden => format!("not permitted: {}", error.message),
@@ -155,7 +155,7 @@ fn api_text(error: &ApiError) -> String {
 }
 
 impl Failure {
-    /// Whether the process runs, but a certificate or the token was not accepted. A retry would fail in the same way.
+    /// Whether the process is up but a certificate or the token was rejected. A retry would fail the same way.
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::Untrusted(_))
             || matches!(self.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden))
@@ -186,7 +186,7 @@ impl Failure {
     }
 
     /// Whether the response says that no attempt with this key has taken effect, and that none will. This does not
-    /// depend on the kind of the error, because a newer server can have new ones.
+    /// depend on the error kind, because a newer server may add new ones.
     fn is_rejection(&self) -> bool {
         matches!(self, Self::Api(error) if error.outcome == Some(CommitStatus::NotApplied)) && !self.is_retryable()
     }
@@ -197,16 +197,16 @@ impl Failure {
         let may_be_retry = attempt == Attempt::MaybeRetry;
         match self {
             _ if self.is_rejection() => false,
-            // The server did not see this attempt, so only an earlier attempt can have made the trade.
+            // The server did not see this attempt, so only an earlier attempt can have executed the trade.
             Self::Refused(_) | Self::Untrusted(_) => may_be_retry,
             // The frontend may have received the trade, so the outcome is unknown.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
             Self::Api(error) => match error.code {
-                // These statuses come from the leader, so only the outcome says that nothing has happened. It is unknown
-                // if the change was accepted, but the token may no longer read its result. A plain `NotFound` means
-                // that the server lacks the route.
+                // These statuses come from the leader, so only the outcome can confirm that nothing happened. It is
+                // unknown if the change was accepted, but the token may no longer read its result. A plain `NotFound`
+                // means that the server has no such route.
                 404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => true,
-                // The server has refused this attempt, and cannot know whether it was the first one.
+                // The server rejected this attempt and cannot know whether it was the first.
                 ..500 => may_be_retry,
                 // An earlier attempt may have been applied, even if this one was not.
                 _ => may_be_retry || error.outcome != Some(CommitStatus::NotApplied),
@@ -221,7 +221,7 @@ impl From<reqwest::Error> for Failure {
         if let Some(reason) = handshake_failure(&error, error.is_connect()) {
             Self::Untrusted(reason.clone())
         } else if error.is_builder() {
-            // An argument does not fit into a header. The frontend would refuse it, so this gets the same error.
+            // An argument is not a valid header value. The frontend would reject it, so return the same error.
             Self::Api(ApiError::invalid(format!("cannot send the request: {}", root_cause(&error))))
         } else if error.is_timeout() {
             Self::Timeout

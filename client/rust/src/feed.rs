@@ -18,7 +18,7 @@ use crate::{
 
 /// The feed reconnects if it receives nothing for this long. A healthy frontend sends comments more often.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The wait before the first attempt to reconnect. It doubles with every connection that delivers no item.
+/// The initial reconnect backoff. It doubles after each connection that delivers no items.
 const WAIT_FIRST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const EVENT_STREAM: &str = "text/event-stream";
@@ -32,15 +32,15 @@ pub enum Start {
     Beginning,
     /// With the first item after the call that opens the feed. All earlier ones are skipped.
     Now,
-    /// With the item that follows a [cursor](Feed::cursor) that you have saved.
+    /// With the item after a saved [cursor](Feed::cursor).
     After(Cursor),
 }
 
-/// Gets the cursor, why the connection was lost, and the wait before the next attempt.
+/// Receives the cursor, the disconnect reason and the backoff before the next attempt.
 type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 
-/// The orders or the events of a cluster as they happen: each once, in order. It waits through any outage. Drop it to
-/// close its connection.
+/// A live stream of a cluster's orders or events, each delivered once and in order. It reconnects after any outage.
+/// Drop it to close the connection.
 ///
 /// ```
 /// use stock_bazaar::{Start, new_key, types::{Quantity, Side, TradeBody}};
@@ -63,21 +63,21 @@ type OnDisconnect = Box<dyn FnMut(&Cursor, &Failure, Duration) + Send>;
 /// ```
 pub struct Feed<T> {
     cursor: Cursor,
-    /// The stream keeps the step in progress, so a dropped call of [`Self::next`] loses nothing.
+    /// The stream owns the pending step, which makes [`Self::next`] cancel safe.
     steps: BoxStream<'static, (Cursor, Step<T>)>,
     on_disconnect: OnDisconnect,
 }
 
-/// What has happened next on the connection.
+/// The next event on the connection.
 enum Step<T> {
     /// An item, or an error for the user.
     Result(Result<T, Error>),
-    /// The connection was lost for this reason, and the next attempt follows after this wait.
+    /// The connection was lost; carries the reason and the backoff before the next attempt.
     Disconnected(Failure, Duration),
 }
 
 impl<T: DeserializeOwned + Send + 'static> Feed<T> {
-    /// Connects with the usual retries, so that a wrong URL or token is an error here and not an endless wait.
+    /// Connects with the usual retries, so that a wrong URL or token fails here instead of hanging forever.
     pub(crate) async fn open(bazaar: &Bazaar, path: String, start: Start) -> Result<Self, Error> {
         let after = match start {
             Start::Beginning => Some(Cursor { number: 0, cluster: None }),
@@ -102,7 +102,7 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
     ///
     /// # Errors
     /// [`Error::FeedReset`] after a restore, and [`Error::Failed`] if waiting cannot help, for example because the token
-    /// was revoked. After an error, the next call continues at [`Self::cursor`].
+    /// was revoked. After an error, the next call resumes at [`Self::cursor`].
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
             let (cursor, step) = self.steps.next().await.expect("the steps never end");
@@ -114,18 +114,18 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
         }
     }
 
-    /// How far the feed has been read. It prints as a text such as `7@bazaar-1`, which you can save and parse.
+    /// The current position in the feed. It formats as a string such as `7@bazaar-1`, which you can save and parse.
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
     }
 
-    /// Calls `report` instead of logging a warning whenever the connection is lost. It gets the cursor, the reason, and
-    /// the minimum wait before the next attempt.
+    /// Calls `report` instead of logging a warning whenever the connection is lost. It receives the cursor, the reason,
+    /// and the minimum delay before the next attempt.
     pub fn on_disconnect(&mut self, report: impl FnMut(&Cursor, &Failure, Duration) + Send + 'static) {
         self.on_disconnect = Box::new(report);
     }
 
-    /// Turns the feed into an endless stream of items, each with its cursor.
+    /// Turns the feed into an infinite stream of items, each with its cursor.
     pub fn into_stream(self) -> impl Stream<Item = Result<(Cursor, T), Error>> + Send + Unpin + use<T> {
         Box::pin(futures::stream::unfold(self, |mut feed| async move {
             Some((feed.next().await.map(|item| (feed.cursor.clone(), item)), feed))
@@ -139,19 +139,19 @@ impl<T> fmt::Debug for Feed<T> {
     }
 }
 
-/// The data of the message `reset`.
+/// The payload of a `reset` message.
 #[derive(Deserialize)]
 struct Reset {
     message: String,
 }
 
-/// Reads one connection after another.
+/// Reads the feed across reconnects.
 struct Reader {
     bazaar: Bazaar,
     path: String,
     cursor: Cursor,
     connection: Option<Connection>,
-    /// The wait before the next connection.
+    /// The backoff before the next connection.
     wait: Duration,
 }
 
@@ -161,7 +161,7 @@ impl Reader {
         loop {
             let (cursor, result) = match self.next_parsed().await {
                 Ok(parsed) => parsed,
-                // The cursor stays, so a caller who goes on does not skip an item.
+                // Keep the cursor, so that a caller that continues does not skip an item.
                 Err(request) => {
                     let wait = self.disconnect();
                     return match request.failure.is_retryable() {
@@ -178,7 +178,7 @@ impl Reader {
         }
     }
 
-    /// Reads one message, and connects first if necessary.
+    /// Reads one message, connecting first if necessary.
     async fn next_parsed<T: DeserializeOwned>(&mut self) -> Result<Parsed<T>, Box<FailedRequest>> {
         if self.connection.is_none() {
             sleep(with_jitter(self.wait)).await;
@@ -192,7 +192,7 @@ impl Reader {
         })
     }
 
-    /// Drops the connection and returns the wait before the next one.
+    /// Drops the connection and returns the backoff before the next one.
     fn disconnect(&mut self) -> Duration {
         self.connection = None;
         self.bazaar.choose_again();
@@ -201,7 +201,7 @@ impl Reader {
     }
 }
 
-/// The cursor of a message, and what the user gets for it. The message `start` has only a cursor.
+/// A message's cursor and the value to yield. A `start` message has only a cursor.
 type Parsed<T> = (Cursor, Option<Result<T, Error>>);
 
 fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<Parsed<T>, Box<dyn std::error::Error + Send + Sync>> {
@@ -213,7 +213,7 @@ fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<Parsed<T>, Box<dyn
     Ok((message.id.as_deref().unwrap_or_default().parse()?, result))
 }
 
-/// One response of a frontend, and the messages that have arrived on it but were not read yet.
+/// A streaming response from a frontend, with its buffered messages.
 struct Connection {
     response: Response,
     request_id: String,
@@ -222,9 +222,9 @@ struct Connection {
 }
 
 impl Connection {
-    /// Opens the stream at `path`. Returns the connection and the cursor at which it begins.
+    /// Opens the stream at `path`. Returns the connection and its starting cursor.
     async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Box<FailedRequest>> {
-        // The cursor goes into the query, because a proxy may drop the header `Last-Event-ID`.
+        // The cursor goes into the query, because a proxy may drop the `Last-Event-ID` header.
         let path = &with_query(path, [parameter("after", after)]);
         let id = &new_request_id();
         let attempt = |request: RequestBuilder| async move {
@@ -239,16 +239,16 @@ impl Connection {
                 Self { response, request_id: id.clone(), parser: Parser::default(), received: VecDeque::new() };
             let cursor = match after {
                 Some(cursor) => cursor.clone(),
-                // A stream first says where it starts. Without that, a reconnection would skip the items in between.
+                // A stream sends its starting cursor first. Without it, a reconnect would skip the items in between.
                 None => (connection.next_message().await?.id.and_then(|id| id.parse().ok()))
-                    .ok_or_else(|| invalid("it does not say where it starts"))?,
+                    .ok_or_else(|| invalid("missing start cursor"))?,
             };
             Ok((connection, cursor))
         };
         bazaar.call(Method::GET, path, id, attempt).await
     }
 
-    /// Reads the next complete message. The end of the response is a failure, because a stream has no end.
+    /// Reads the next complete message. EOF is a failure, because streams are infinite.
     async fn next_message(&mut self) -> Result<SseMessage, Failure> {
         loop {
             if let Some(message) = self.received.pop_front() {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::error::Failure;
 
-/// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
+/// The read timeout. It is longer than the frontend's own, so that the client gets the frontend's error.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(12);
 /// An error message quotes at most this many characters of an unexpected response.
 const QUOTED_CHARS_MAX: usize = 120;
@@ -28,7 +28,7 @@ impl BufferedResponse {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// Parses the body as JSON. A body that does not fit `T` counts as a broken response.
+    /// Parses the body as JSON. A body that does not match `T` counts as a malformed response.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid response: {error}")))
     }
@@ -36,8 +36,8 @@ impl BufferedResponse {
 
 /// Sends a request and reads the whole response. A status other than 2xx is an error.
 ///
-/// The request's timeout starts again for each chunk of the body. So a long response can cross a slow network, as long
-/// as bytes keep arriving.
+/// The timeout resets after each body chunk, so a long response can complete on a slow network as long as bytes keep
+/// arriving.
 pub async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
     let (client, request) = request.build_split();
     let mut request = request?;
@@ -51,7 +51,7 @@ pub async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> 
     Ok(BufferedResponse { headers: response.headers().clone(), body })
 }
 
-/// Returns a successful response as it is, and any other one as an error.
+/// Passes a successful response through and converts any other to an error.
 pub async fn successful(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
@@ -64,7 +64,7 @@ pub async fn successful(response: Response) -> Result<Response, Failure> {
     }
 }
 
-/// The beginning of a response body, as text for an error message.
+/// The start of a response body, as text for an error message.
 fn quoted(body: &[u8]) -> String {
     String::from_utf8_lossy(body).trim().chars().take(QUOTED_CHARS_MAX).collect()
 }
@@ -74,7 +74,7 @@ pub(crate) fn parameter(name: &str, value: Option<impl ToString>) -> Option<Stri
     value.map(|value| format!("{name}={}", url_encoded(&value.to_string())))
 }
 
-/// Appends those of the `parameters` that are present to `path`, which may already have some.
+/// Appends the `parameters` that are set to `path`, which may already have a query string.
 pub(crate) fn with_query(path: &str, parameters: impl IntoIterator<Item = Option<String>>) -> String {
     let mut path = path.to_owned();
     for parameter in parameters.into_iter().flatten() {

@@ -1,6 +1,6 @@
 //! A client for the stock bazaar's HTTP API, on tokio and reqwest.
 //!
-//! Create one [`Bazaar`] and clone it into your tasks. It has one method for each operation of the API. A call goes to a
+//! Create one [`Bazaar`] and clone it into your tasks. It has one method per API operation. A call goes to a
 //! frontend that is ready, and retries through a failover or the loss of a frontend. Request and response
 //! bodies are in [`types`].
 //!
@@ -41,8 +41,8 @@
 //!
 //! A call starts new attempts for 30 seconds; see [`Bazaar::retry_for`]. An attempt gives up after 12 to 15 seconds without
 //! a response, because the frontend itself waits for a leader. Each such timeout doubles that time for the next attempt
-//! of a change. For a strict limit, wrap the call in [`tokio::time::timeout`]. If that ends a change, its outcome is
-//! unknown. A client and its clones make at most 64 attempts at once, and further calls wait.
+//! of a change. For a strict limit, wrap the call in [`tokio::time::timeout`]. If that cancels a change, its outcome is
+//! unknown. A client and its clones make at most 64 concurrent attempts; further calls wait.
 //!
 //! # Features
 //!
@@ -50,8 +50,8 @@
 //! drop that dependency, disable the default `ring` feature and install a provider before you create a client.
 
 // Start reading at `operations.rs`, which says what each method sends. `client.rs` chooses the frontend and
-// retries, `retry.rs` decides when, and `http.rs` makes one attempt. `pages.rs` reads lists, and `feed.rs` follows streams.
-// Items hidden from the documentation are only for the `bazaar` CLI and may change without notice.
+// retries, `retry.rs` decides when, and `http.rs` makes one attempt. `pages.rs` reads lists, and `feed.rs` follows
+// streams. Items hidden from the documentation are only for the `bazaar` CLI and may change without notice.
 
 mod builder;
 mod client;

@@ -1,4 +1,4 @@
-//! One method for each operation of the HTTP API, with the name that the OpenAPI description gives it.
+//! One method per HTTP API operation, named as in the OpenAPI description.
 
 use bazaar_protocol::{
     api::{
@@ -53,7 +53,7 @@ impl Bazaar {
     }
 
     /// Lists, counts, reprices or closes a stock. Needs a token with the `manage` scope. If the cluster has no tokens,
-    /// use a client with the URL of the catalog.
+    /// use a client with the catalog's URL.
     pub async fn change_stock(
         &self,
         key: &IdempotencyKey,
@@ -90,8 +90,8 @@ impl Bazaar {
         self.post("/orders", key, &[(headers::IDEMPOTENCY_KEY, key.as_str()), ("if-match", etag)], trade).await
     }
 
-    /// Sends up to 8,192 trades, and returns their results in the same order. Each trade has its own key, and fails on
-    /// its own. If the outcome of the call is unknown, the error names the first key; then retry the whole batch.
+    /// Sends up to 8,192 trades and returns their results in the same order. Each trade has its own key and fails
+    /// independently. If the call's outcome is unknown, the error carries the first key; retry the whole batch.
     pub async fn create_orders(&self, batch: &TradeBatchBody) -> Result<Vec<BatchResult>, Error> {
         let Some(first) = batch.orders.first() else { return Ok(Vec::new()) };
         Ok(self.post("/orders/batch", &first.key, &[], batch).await?.data)
@@ -102,8 +102,7 @@ impl Bazaar {
         self.get(&format!("/orders/{number}")).await
     }
 
-    /// Reads the outcome of the change with this key. After the error `key_not_found`, a request that is in flight
-    /// can still happen.
+    /// Reads the outcome of the change with this key. An in-flight request can still take effect after `key_not_found`.
     pub async fn get_order_by_key(&self, key: &IdempotencyKey) -> Result<Reply<KeyResult>, Error> {
         // URL parsers remove the path segments `.` and `..`, so these two keys are sent in quotes. The frontend accepts
         // that form too.
@@ -114,7 +113,7 @@ impl Bazaar {
     /// Lists orders by number.
     pub fn list_orders(&self, filter: &OrderFilter) -> Pages<Order, u64> {
         let OrderFilter { name, ref account, after, before, newest_first } = *filter;
-        // The bound at which the list begins is its cursor. The other one is the same for all pages.
+        // The starting bound is the cursor. The other bound is the same for all pages.
         let (cursor, start, end) = if newest_first {
             ("before", before, parameter("after", after))
         } else {
@@ -127,8 +126,8 @@ impl Bazaar {
         })
     }
 
-    /// Returns all or part of an earlier buy. Call it on a client [`of_cluster`](Self::of_cluster), or it can return
-    /// another order after a restore.
+    /// Returns all or part of an earlier buy. Call it on a client [`of_cluster`](Self::of_cluster), or it may return
+    /// the wrong order after a restore.
     pub async fn return_order(
         &self,
         key: &IdempotencyKey,
@@ -146,7 +145,7 @@ impl Bazaar {
 
 /// Baskets and accounts.
 impl Bazaar {
-    /// Trades all lines or none, or holds them. A retry returns the basket as it is now, so look at its `state`.
+    /// Trades all lines or none, or holds them. A retry returns the current basket, so check its `state`.
     ///
     /// ```
     /// use stock_bazaar::types::{BasketBody, BasketState, ConfirmBody, LineBody, Quantity, Side};
@@ -209,8 +208,8 @@ impl Bazaar {
         self.change(&format!("/baskets/{id}/change"), key, body).await
     }
 
-    /// Returns lines of a confirmed basket. The `total` of the result is negative. A retry gets it again, so
-    /// give the refund a key too.
+    /// Returns lines of a confirmed basket. The result's `total` is negative. A retry returns the same total, so give
+    /// the refund a key too.
     pub async fn return_basket(
         &self,
         key: &IdempotencyKey,
@@ -230,7 +229,7 @@ impl Bazaar {
 
 /// Events.
 impl Bazaar {
-    /// Lists the changes of the shop by number.
+    /// Lists the shop's events by number.
     pub fn list_events(&self, filter: &EventFilter) -> Pages<Event, u64> {
         let EventFilter { name, ref account, after, since } = *filter;
         let query = [parameter("name", name), parameter("account", account.as_ref()), parameter("since", since)];
@@ -239,7 +238,7 @@ impl Bazaar {
         })
     }
 
-    /// Follows the events, optionally only those of one account.
+    /// Follows the events, optionally filtered by account.
     pub async fn stream_events(&self, start: Start, account: Option<&AccountId>) -> Result<Feed<Event>, Error> {
         Feed::open(self, with_query("/events/stream", [parameter("account", account)]), start).await
     }
@@ -247,7 +246,7 @@ impl Bazaar {
 
 /// The service.
 impl Bazaar {
-    /// Reads what this client's token permits.
+    /// Reads the permissions of this client's token.
     pub async fn get_token(&self) -> Result<Reply<Token>, Error> {
         self.get("/token").await
     }

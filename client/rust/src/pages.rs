@@ -13,9 +13,9 @@ use crate::{
 /// Splits a response into its items and the cursor of the next page.
 type Parse<T, C> = fn(&BufferedResponse) -> Result<(Vec<T>, Option<C>), Failure>;
 
-/// A list of items `T` that is read page by page. `C` is its cursor: the number, id or name of an item.
+/// A paginated list of `T`. `C` is its cursor: the number, id or name of an item.
 ///
-/// After a failure or a dropped call, the list is where it was before the call, so you can go on.
+/// A failed or dropped call does not advance the cursor, so you can safely continue.
 ///
 /// ```
 /// use stock_bazaar::{new_key, types::{OrderFilter, Quantity, Side, TradeBody}};
@@ -39,7 +39,7 @@ pub struct Pages<T, C> {
     bazaar: Bazaar,
     /// The path, with the parameters that are the same for all pages.
     path: String,
-    /// The name of the parameter that takes the cursor.
+    /// The name of the cursor parameter.
     cursor_name: &'static str,
     cursor: Option<C>,
     is_over: bool,
@@ -57,8 +57,8 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
         Self { bazaar: bazaar.clone(), path, cursor_name, cursor, is_over: false, parse }
     }
 
-    /// Reads one page of at most `size` items, where `size` is limited to between 1 and 1,000. Returns `None` after the
-    /// last page. A page can be short or empty although more follows.
+    /// Reads one page of at most `size` items, where `size` is clamped to between 1 and 1,000. Returns `None` after the
+    /// last page. A page can be short or empty even if more items follow.
     pub async fn next_page(&mut self, size: usize) -> Result<Option<Vec<T>>, Error> {
         if self.is_over {
             return Ok(None);
@@ -76,15 +76,15 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
             Ok((items, next, response.header(headers::CLUSTER_ID).map(Arc::from)))
         });
         let (items, next, cluster) = read.await?;
-        // After a restore, the next page must fail, and not continue in another history.
+        // After a restore, the next page must fail rather than continue in a different history.
         self.bazaar.cluster = cluster.or(self.bazaar.cluster.take());
         (self.cursor, self.is_over) = (next, next.is_none());
         Ok(Some(items))
     }
 
-    /// Reads the next `count` items. There are fewer only at the end of the list.
+    /// Reads the next `count` items. Returns fewer only at the end of the list.
     pub async fn take(&mut self, count: usize) -> Result<Vec<T>, Error> {
-        // A copy advances, so that the items of the first pages are not skipped if a later page fails.
+        // Advance a copy, so that no items are skipped if a later page fails.
         let mut ahead = Self { bazaar: self.bazaar.clone(), path: self.path.clone(), ..*self };
         let mut items = Vec::new();
         while items.len() < count
@@ -101,13 +101,12 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
         self.take(usize::MAX).await
     }
 
-    /// The `after` (or `before`, if the newest come first) with which a new list continues this one. It is `None` after
-    /// the last page.
+    /// The `after` (or `before`, if sorted newest first) from which a new list can resume. `None` after the last page.
     pub fn cursor(&self) -> Option<C> {
         self.cursor
     }
 
-    /// The cluster that the numbers of the items belong to; see [`Bazaar::of_cluster`].
+    /// The cluster that issued the item numbers; see [`Bazaar::of_cluster`].
     pub fn cluster_id(&self) -> Option<&str> {
         self.bazaar.cluster.as_deref()
     }

@@ -1,5 +1,5 @@
-//! When to retry a failed request. [`Bazaar`](crate::Bazaar) does this automatically; call [`retrying`] on a client without
-//! retries if you need to count the attempts.
+//! When to retry a failed request. [`Bazaar`](crate::Bazaar) does this automatically; call [`retrying`] on a client
+//! without retries if you need to count the attempts.
 
 use std::{
     future::Future,
@@ -8,20 +8,20 @@ use std::{
 
 use crate::error::Failure;
 
-/// The longest wait between two attempts, without the jitter. A failover takes less time than this.
+/// The maximum backoff, excluding jitter. A failover takes less time than this.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The wait before the second attempt, unless the server asks for a different one. It doubles with every attempt.
+/// The initial backoff, unless the server specifies one. It doubles with every attempt.
 const WAIT_FIRST: Duration = Duration::from_millis(25);
-/// The wait doubles at most this many times.
+/// The backoff doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Decides how long to wait after a failed attempt. Returns `None` if a retry cannot help, or would begin after the
-/// time `budget` is used up. `attempt` counts from 1, and `elapsed` is the time since the first attempt began.
+/// Returns the backoff after a failed attempt, or `None` if a retry cannot help or would start after `budget` is
+/// exhausted. `attempt` is 1-based, and `elapsed` is measured from the start of the first attempt.
 fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Duration) -> Option<Duration> {
     if !failure.is_retryable() {
         return None;
     }
-    // With the status 503, a frontend asks for a second (`Retry-After`). Otherwise, double the wait with each attempt.
+    // On 503, a frontend asks for a one-second delay (`Retry-After`). Otherwise, back off exponentially.
     let is_asked_to_wait = matches!(failure, Failure::Api(error) if error.code == 503);
     let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
     let wait = if is_asked_to_wait { WAIT_MAX } else { grown.min(WAIT_MAX) };
@@ -33,7 +33,7 @@ pub(crate) fn with_jitter(wait: Duration) -> Duration {
     wait.mul_f64(rand::random_range(1.0..=1.5))
 }
 
-/// The result of a request that may have been retried, and what it took to get it.
+/// The result of a request, with retry statistics.
 #[derive(Debug)]
 pub struct Attempted<T> {
     /// The result of the last attempt.
@@ -44,7 +44,7 @@ pub struct Attempted<T> {
     pub elapsed: Duration,
 }
 
-/// Calls `send` until the request succeeds, fails in a way that a retry cannot fix, or has used up the time `budget`.
+/// Calls `send` until the request succeeds, fails with a non-retryable error, or exhausts the time `budget`.
 pub async fn retrying<T, E: Into<Failure>, Fut>(budget: Duration, mut send: impl FnMut() -> Fut) -> Attempted<T>
 where
     Fut: Future<Output = Result<T, E>>,

@@ -6,7 +6,7 @@ use crate::error::Failure;
 /// half as long.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The failure for a stream whose content is wrong. It is not retryable, because the same content would come again.
+/// The failure for a malformed stream. It is not retryable, because a retry would get the same content.
 pub(crate) fn invalid(why: impl std::fmt::Display) -> Failure {
     Failure::Foreign { status: 200, text: format!("invalid stream: {why}") }
 }
@@ -14,7 +14,7 @@ pub(crate) fn invalid(why: impl std::fmt::Display) -> Failure {
 /// One server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SseMessage {
-    /// The field `event` of the message, or an empty string if it has none.
+    /// The message's `event` field, or an empty string if absent.
     pub kind: String,
     pub data: String,
     pub id: Option<String>,
@@ -25,12 +25,12 @@ pub(crate) struct SseMessage {
 pub(crate) struct Parser {
     line: Vec<u8>,
     event: SseMessage,
-    /// The last byte was a carriage return, so a following line feed belongs to the same line end.
+    /// The last byte was a carriage return, so a following line feed belongs to the same line ending.
     after_return: bool,
 }
 
 impl Parser {
-    /// Takes the next bytes of the stream. Returns the events that they complete.
+    /// Consumes the next bytes of the stream and returns any completed events.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>, Failure> {
         let mut events = Vec::new();
         for byte in bytes {
@@ -51,7 +51,7 @@ impl Parser {
         Ok(events)
     }
 
-    /// Handles the line that has just been completed. An empty line ends an event, which is then returned.
+    /// Handles a complete line. An empty line ends an event, which is then returned.
     fn end_line(&mut self) -> Option<SseMessage> {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         if line.is_empty() {
@@ -65,7 +65,7 @@ impl Parser {
             "data" if self.event.data.is_empty() => value.clone_into(&mut self.event.data),
             "data" => self.event.data = format!("{}\n{value}", self.event.data),
             "id" => self.event.id = Some(value.to_owned()),
-            // The client needs no other field, so comment lines and the field `retry` are ignored.
+            // The client needs no other field, so comment lines and the `retry` field are ignored.
             _ => {}
         }
         None

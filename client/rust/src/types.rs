@@ -31,19 +31,19 @@ pub use bazaar_shop::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a token permits.
+/// A token's permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Token {
     /// `None` if the request needed no token.
     pub name: Option<String>,
-    /// Such as `read` and `trade`. If the cluster has no tokens, these are all scopes.
+    /// Such as `read` and `trade`. If the cluster has no tokens, every scope is listed.
     pub scopes: Vec<String>,
     /// The only account that the token sees and trades as.
     pub account: Option<AccountId>,
 }
 
-/// Selects the orders of a list. The default selects all, oldest first.
+/// A filter for listing orders. The default selects all, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct OrderFilter {
@@ -56,18 +56,18 @@ pub struct OrderFilter {
     pub newest_first: bool,
 }
 
-/// Selects the open holds of a list. The default selects all.
+/// A filter for listing open holds. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketFilter {
     pub account: Option<AccountId>,
-    /// The name of the token that created the hold. This needs the `admin` scope.
+    /// The name of the token that created the hold. Requires the `admin` scope.
     pub made_by: Option<KeyScope>,
     /// Only baskets with a higher id.
     pub after: Option<u64>,
 }
 
-/// Selects the events of a list. The default selects all.
+/// A filter for listing events. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct EventFilter {
@@ -75,6 +75,6 @@ pub struct EventFilter {
     pub account: Option<AccountId>,
     /// Only events with a higher number.
     pub after: Option<u64>,
-    /// Skips the events before the first one with this time or a later one.
+    /// Starts at the first event at or after this time.
     pub since: Option<Timestamp>,
 }

@@ -3,8 +3,8 @@
 
 use std::{error::Error, net::IpAddr};
 
-/// Whether a request to this URL could be read on the network: it has no TLS, and leaves this machine. Names other than
-/// `localhost` count as other machines, because their addresses can change.
+/// Whether a request to this URL could be read on the network: it has no TLS and leaves this machine. Names other than
+/// `localhost` count as remote, because their addresses can change.
 pub fn is_exposed(url: &str) -> bool {
     let Ok(url) = url::Url::parse(url) else { return true };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -12,13 +12,13 @@ pub fn is_exposed(url: &str) -> bool {
     url.scheme() != "https" && !is_local
 }
 
-/// If `error` means that the TLS handshake has failed, returns the reason. The server has not read the request then.
-/// `is_connect` says that the error occurred while the connection was being opened.
+/// Returns the reason if `error` is a TLS handshake failure, in which case the server did not read the request.
+/// `is_connect` is whether the error occurred while connecting.
 pub fn handshake_failure<'a>(error: &'a (dyn Error + 'static), is_connect: bool) -> Option<&'a rustls::Error> {
     tls_error(error).filter(|reason| is_connect || rejects_certificate(reason))
 }
 
-/// The message of the innermost cause of `error`, which is the most specific one.
+/// The message of the root cause of `error`, which is the most specific.
 pub fn root_cause(mut error: &dyn Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -45,11 +45,11 @@ fn rejects_certificate(error: &rustls::Error) -> bool {
     )
 }
 
-/// Searches `error` and its chain of causes for an error of rustls, and returns the first one.
+/// Returns the first rustls error in `error` or its source chain.
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        // The method `source` of an I/O error skips the error that it wraps, so we unwrap I/O errors with `get_ref`.
+        // An I/O error's `source` skips the wrapped error, so we unwrap I/O errors with `get_ref`.
         let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         let found = error.downcast_ref::<rustls::Error>();
         if let Some(found) = found.or_else(|| wrapped?.downcast_ref()) {

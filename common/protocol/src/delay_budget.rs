@@ -17,9 +17,9 @@ use crate::{api::leases::HolderStatus, config::LeaseConfig, monotonic_time::Mono
 const PAYOFF_FACTOR: u32 = 25;
 /// A holder is suspended when its recent delays add up to more than the lease duration divided by this number.
 const BURST_TTL_DIVISOR: u32 = 4;
-/// The shortest suspension, as a multiple of the lease duration.
+/// The minimum suspension, as a multiple of the lease duration.
 const SUSPENSION_TTLS_MIN: u32 = 3;
-/// The extra delay for which a nearby holder is not blamed, because a busy machine lets a healthy process wait about
+/// The extra delay for which a nearby holder is not blamed, because a healthy process on a busy machine can wait about
 /// this long for a CPU.
 const JITTER: Duration = Duration::from_millis(15);
 /// Under load, a nearby holder may be late by this multiple of the usual delay without being blamed.
@@ -48,10 +48,10 @@ impl Holder {
     }
 }
 
-/// The sum of a holder's delays, which shrinks at a fixed rate (a leaky bucket).
+/// The sum of a holder's delays, which drains at a fixed rate (a leaky bucket).
 #[derive(Debug, Clone, Copy, Default)]
 struct Debt {
-    /// When the debt will have shrunk to zero.
+    /// When the debt will reach zero.
     paid_at: MonotonicTime,
 }
 
@@ -61,7 +61,7 @@ impl Debt {
         self.paid_at = self.paid_at.max(now).plus(delay * PAYOFF_FACTOR);
     }
 
-    /// How long it takes from `now` until the debt has shrunk to `allowed`. Zero if it is not above that.
+    /// The time from `now` until the debt drains to `allowed`, or zero if it is already within it.
     fn time_above(self, allowed: Duration, now: MonotonicTime) -> Duration {
         self.paid_at.since(now).saturating_sub(allowed * PAYOFF_FACTOR)
     }
@@ -84,7 +84,7 @@ pub struct DelayBudget {
     leases: LeaseConfig,
     /// All delays that the holder has caused. This debt decides how long a suspension lasts.
     total: Debt,
-    /// The delays since a suspension last began or ended. They decide when the next one begins.
+    /// The delays since a suspension last started or ended. They determine when the next one starts.
     recent: Debt,
     suspension: Option<Suspension>,
     /// When the holder last asked for a lease.
@@ -95,7 +95,7 @@ pub struct DelayBudget {
 }
 
 impl DelayBudget {
-    /// Creates the budget of a holder that caused no delay so far.
+    /// Creates a budget with no recorded delays.
     pub fn new(leases: LeaseConfig, now: MonotonicTime) -> Self {
         let (total, recent) = Default::default();
         Self { leases, total, recent, suspension: None, asked_at: now, ticked_at: now, running_since: now }
@@ -109,8 +109,8 @@ impl DelayBudget {
         self.ticked_at = now;
     }
 
-    /// Records that the holder needed the time `took` to acknowledge a change, and suspends the holder if its debt is
-    /// now too large. `waited` is the part of that time in which the holder had a lease, so that trades had to wait.
+    /// Records how long the holder `took` to acknowledge a change, and suspends the holder if its debt is now too
+    /// large. `waited` is the part of that time during which the holder had a lease, so that trades had to wait.
     pub fn charge(&mut self, holder: Holder, took: Duration, waited: Duration, now: MonotonicTime) {
         self.tick(now);
         let took = self.excess(holder, took, now);
@@ -131,7 +131,7 @@ impl DelayBudget {
         // Any process can fail once, so a first suspension is short. A later one lasts until most of the debt is paid.
         let shortest = self.leases.ttl() * SUSPENSION_TTLS_MIN;
         self.suspension = Some(match self.suspension {
-            // The holder is suspended already and is late again, so its suspension starts over.
+            // The holder is already suspended and is late again, so its suspension starts over.
             Some(current) => Suspension { since: now, ..current },
             None => {
                 let owed =
@@ -150,8 +150,8 @@ impl DelayBudget {
             // A distant holder gets no extra tolerance. It is late every time, so it would slow down every trade.
             holder.usual
         } else {
-            // Under load, single acknowledgements of a nearby holder are late, so it gets extra tolerance. `limit`
-            // keeps that tolerance far below a whole lease.
+            // Under load, occasional acknowledgements from a nearby holder are late, so it gets extra tolerance.
+            // `limit` keeps that tolerance far below a whole lease.
             let under_load = holder.usual * LOAD_FACTOR;
             let limit = self.leases.ttl() / LOAD_TTL_DIVISOR;
             holder.usual + JITTER + under_load.min(limit)
@@ -159,17 +159,17 @@ impl DelayBudget {
         if delay > tolerance { delay - holder.usual } else { Duration::ZERO }
     }
 
-    /// Records a request for a lease, and returns whether the holder may have one. This ends a suspension that is over,
-    /// unless the holder is still too far away. Call it for every request.
+    /// Records a lease request and returns whether the holder may have one. This ends an expired suspension, unless the
+    /// holder is still too far away. Call it for every request.
     pub fn admits(&mut self, holder: Holder, now: MonotonicTime) -> bool {
         let late = now.since(self.asked_at).saturating_sub(self.leases.renew_every());
         self.asked_at = now;
-        // Requests are sent at fixed intervals, so a late one shows that the holder was frozen or cut off. No trade has
+        // Requests are sent at fixed intervals, so a late one shows that the holder was frozen or partitioned. No trade
         // waited for it (hence zero), but for a suspended holder it can restart the suspension.
         self.charge(holder, late, Duration::ZERO, now);
         let Some(suspension) = self.suspension else { return true };
-        // A holder that has restarted after a single failure is forgiven at once, because the new process is not to
-        // blame. One that keeps crashing must wait for the end of its suspension.
+        // A holder that restarted after a single failure is forgiven immediately, because the new process is not to
+        // blame. One that keeps crashing must wait out its suspension.
         let is_first_restart = suspension.is_first && holder.incarnation != suspension.incarnation;
         let is_over = now.since(suspension.since) >= suspension.length;
         if (is_over || is_first_restart) && !holder.is_far() {
@@ -179,7 +179,7 @@ impl DelayBudget {
         !self.is_suspended()
     }
 
-    /// Whether the holder currently gets no lease, because it has delayed trades.
+    /// Whether the holder is currently denied a lease because it delayed trades.
     pub fn is_suspended(&self) -> bool {
         self.suspension.is_some()
     }

@@ -45,7 +45,7 @@ bazaar_shop::open_enum! {
         NotLeader = "not_leader",
         NoLeader = "no_leader",
         NoQuorum = "no_quorum",
-        /// The membership change does not fit the current members.
+        /// The membership change conflicts with the current members.
         MembershipConflict = "membership_conflict",
         /// Another membership change is in progress, or the replica has not caught up.
         MembershipBusy = "membership_busy",
@@ -61,15 +61,15 @@ bazaar_shop::open_enum! {
         /// A bug in this service.
         Internal = "internal",
         BasketNotFound = "basket_not_found",
-        /// At least one line of the basket failed; `lines` names them all.
+        /// At least one line of the basket failed; `lines` lists them all.
         BasketRejected = "basket_rejected",
         HoldExpired = "hold_expired",
         BasketCancelled = "basket_cancelled",
         BasketConfirmed = "basket_confirmed",
         BasketChanged = "basket_changed",
-        /// A return of more than is left of the order.
+        /// A return that exceeds the order's remaining quantity.
         ReturnLimit = "return_limit",
-        /// The stock's rules need an account.
+        /// The stock's rules require an account.
         AccountRequired = "account_required",
         /// The account would own and hold more than the stock's `max_per_account`.
         AccountLimit = "account_limit",
@@ -82,14 +82,14 @@ bazaar_shop::open_enum! {
         TooManyHolds = "too_many_holds",
         /// The replicas' disks are nearly full. Reads, retries and ending holds still work.
         NoSpace = "no_space",
-        /// The stock takes no buys, sells or new holds until it is opened.
+        /// The stock accepts no buys, sells or new holds until it is opened.
         StockClosed = "stock_closed",
     }
 }
 
 #[doc(hidden)]
 impl ErrorKind {
-    /// The HTTP status code of a response with this kind of error.
+    /// The HTTP status code for this error kind.
     pub fn status(self) -> u16 {
         match self {
             Self::InvalidRequest => 400,
@@ -138,7 +138,7 @@ impl ErrorKind {
         }
     }
 
-    /// The value of `Retry-After`, for errors that are temporary.
+    /// The `Retry-After` value for transient errors.
     pub fn retry_after_secs(self) -> Option<u32> {
         if self.status() == 503 { Some(1) } else { None }
     }
@@ -213,7 +213,7 @@ pub struct ApiError {
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LineError {
-    /// The index in `lines`, from 0.
+    /// The zero-based index in `lines`.
     pub index: usize,
     pub kind: ErrorKind,
     pub message: String,
@@ -227,7 +227,7 @@ pub struct LineError {
 
 #[doc(hidden)]
 impl ApiError {
-    /// Creates an error with the HTTP status of `kind`. A message longer than [`MESSAGE_BYTES_MAX`] is cut in the
+    /// Creates an error with the HTTP status of `kind`. A message longer than [`MESSAGE_BYTES_MAX`] is truncated in the
     /// middle.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
@@ -255,12 +255,12 @@ impl ApiError {
         Self::new(ErrorKind::InvalidRequest, message)
     }
 
-    /// The error for a write that is refused because the replicas' disks are nearly full.
+    /// The error for a write rejected because the replicas' disks are nearly full.
     pub fn no_space() -> Self {
         Self::new(ErrorKind::NoSpace, "the replicas' disks are nearly full; when space is available, try again")
     }
 
-    /// The error for a request that needs a newer cluster version than the cluster has so far.
+    /// The error for a request that requires a newer cluster version.
     pub fn upgrading() -> Self {
         let message = "the cluster is being upgraded; this request works when all replicas run the new version";
         Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
@@ -273,11 +273,11 @@ impl ApiError {
         self
     }
 
-    /// Sets the `outcome` of a request that has failed before a leader decided it.
+    /// Sets the `outcome` of a request that failed before a leader decided it.
     ///
     /// This attempt may have had no effect, but the client needs to know whether *any* attempt with its key had one,
-    /// and only a leader can tell. So the outcome of a possible retry is `unknown`. That of a first attempt is
-    /// `not_applied`, unless the error has an outcome already.
+    /// and only a leader can tell. So the outcome of a possible retry is `unknown`. The outcome of a first attempt is
+    /// `not_applied`, unless the error already has one.
     #[must_use]
     pub fn undecided(mut self, attempt: Attempt) -> Self {
         if attempt == Attempt::MaybeRetry {
@@ -293,7 +293,7 @@ impl ApiError {
         self
     }
 
-    /// Names the leader that the responding replica knows, so that the caller can try there.
+    /// Attaches the leader known to the responding replica, so that the caller can retry there.
     #[must_use]
     pub fn with_leader(mut self, leader: Option<ReplicaId>) -> Self {
         self.leader = leader;
@@ -356,7 +356,7 @@ impl From<Rejection> for ErrorKind {
     }
 }
 
-/// Builds the error `basket_rejected`, with one entry in `lines` for each line that has failed.
+/// Builds the `basket_rejected` error, with one entry in `lines` per failed line.
 #[doc(hidden)]
 impl From<RejectedLines> for ApiError {
     fn from(RejectedLines(lines): RejectedLines) -> Self {
@@ -385,12 +385,12 @@ impl From<InvalidValue> for ApiError {
 /// Cuts the middle out of a message that is longer than [`MESSAGE_BYTES_MAX`].
 ///
 /// Messages quote the client's input, and escaping can make that seven times as long. Without a limit, clients that do
-/// not read their errors could fill the server's memory.
+/// not read their errors could exhaust the server's memory.
 fn shortened(message: String) -> String {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message;
     }
-    // The beginning says what has failed, and the end what to do.
+    // The start says what failed, and the end says what to do.
     let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX / 2)];
     let end = &message[message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2)..];
     format!("{start}…{end}")
@@ -399,7 +399,7 @@ fn shortened(message: String) -> String {
 /// How error messages describe a valid socket address.
 pub(crate) const SOCKET_ADDRESS: &str = "an IP address with a port, such as 127.0.0.1:8080";
 
-/// Rephrases what serde says about a wrong value: `invalid type: string "5s", expected u64` becomes
+/// Rephrases serde's message for an invalid value: `invalid type: string "5s", expected u64` becomes
 /// `expected a whole number, got "5s"`. `table` is what the format calls a struct.
 pub fn explain_serde(message: &str, table: &str) -> String {
     let mut prefixes = ["invalid type: ", "invalid value: ", "unknown variant "].into_iter();

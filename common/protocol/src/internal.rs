@@ -32,7 +32,7 @@ use crate::{
     status::events::HealthCheck,
 };
 
-/// A kind of link. The implementing type is what the dialer says about itself in the handshake.
+/// A kind of link. The implementing type is the dialer's handshake message.
 pub trait Protocol: Serialize + DeserializeOwned {
     /// Where the other process accepts such links.
     const PATH: &str;
@@ -44,12 +44,12 @@ pub trait Protocol: Serialize + DeserializeOwned {
     type Down: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// The field of a message that asks for a reply of type `T`. Its number identifies the waiting caller on the link.
+/// A message field that requests a reply of type `T`. Its number identifies the waiting caller on the link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct ReplyTo<T>(pub u64, pub PhantomData<fn(T)>);
 
-/// An [`ApiError`] in the form in which a replica sends it over a link, when it refuses a whole call.
+/// The wire form of an [`ApiError`], sent when a replica rejects a whole call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     kind: ErrorKind,
@@ -72,7 +72,7 @@ impl From<Refusal> for ApiError {
 /// The handshake of a link on which a frontend or the catalog sends operations, queries and health checks to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientHello {
-    /// Whether the replica sends its status: at once, whenever it changes, and after each health check.
+    /// Whether the replica sends its status: immediately, whenever it changes, and after each health check.
     pub wants_status: bool,
 }
 
@@ -86,7 +86,7 @@ impl Protocol for ClientHello {
 /// What a frontend or the catalog sends to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToReplica {
-    /// Asks for a [`StatusReport`]. A frontend names its public listener, under which `bazaar status` lists it.
+    /// Requests a [`StatusReport`]. A frontend includes its public listener, under which `bazaar status` lists it.
     CheckHealth {
         frontend: Option<SocketAddr>,
         /// The sender's own warnings, which the replica shows with its health.
@@ -94,15 +94,15 @@ pub enum ToReplica {
         /// The replica compares these with its own.
         fingerprints: Fingerprints,
     },
-    /// Asks the leader to put these operations into the log, and to reply with its decisions.
+    /// Asks the leader to append these operations to the log and reply with its decisions.
     Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
-    /// Asks the leader to run these queries, and to reply with one result for each.
+    /// Asks the leader to run these queries and reply with one result for each.
     Read(Vec<Query>, ReplyTo<Result<Vec<QueryResult>, Refusal>>),
     /// The frontend reaches this replica but not the leader, so this replica should offer to take over.
     Lead,
     /// The frontend is shutting down, so the replica should not report it as lost when its link closes.
     Leave,
-    /// The frontend has chosen this replica as the leader of `term`, after these health checks. The replica only
+    /// The frontend chose this replica as the leader of `term`, after these health checks. The replica only
     /// records that, so that the failover timeline can show it.
     Found { term: u64, checks: Vec<HealthCheck> },
 }
@@ -116,7 +116,7 @@ pub enum Shared {
 }
 
 impl Shared {
-    /// The word for it in a message.
+    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tokens => "tokens",
@@ -126,7 +126,7 @@ impl Shared {
     }
 }
 
-/// A hash of each such thing that a process has loaded.
+/// A hash of each shared configuration item that a process has loaded.
 pub type Fingerprints = BTreeMap<Shared, u64>;
 
 /// What frontends and the catalog need to know about a replica.
@@ -138,10 +138,10 @@ pub struct StatusReport {
     pub term: u64,
     /// Whether a leader accepts trades, or a follower keeps up with its leader.
     pub ready: bool,
-    /// Whether the replica leads, but no quorum has stored its entries for seconds. It still serves reads, and trades
-    /// wait.
+    /// Whether the replica is the leader, but no quorum has stored its entries for several seconds. It still serves
+    /// reads, and trades wait.
     pub is_stalled: bool,
-    /// Whether the replica leads, and refuses new writes because disks are nearly full.
+    /// Whether the replica is the leader and rejects new writes because disks are nearly full.
     pub no_space: bool,
     /// On the leader: the age of the newest message that a quorum has acknowledged.
     pub quorum_ack_age_ms: Option<u64>,
@@ -149,8 +149,8 @@ pub struct StatusReport {
     pub voters: Vec<ServiceAddress>,
 }
 
-/// The leader's response to a list of operations. It is sent after their log entry is committed and applied, and when
-/// no cache can return an older quantity.
+/// The leader's response to a list of operations. It is sent after their log entry is committed and applied, and once
+/// no cache can return a stale quantity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
     pub log_index: u64,
@@ -159,19 +159,19 @@ pub struct Submitted {
 }
 
 /// A message from the leader to the catalog, with the stocks that the log entries after `previous` and up to `through`
-/// have changed.
+/// changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishBatch {
     /// The catalog applies the batch only if its copy is at exactly this log index, so that it misses no change.
     pub previous: u64,
     /// The log index of the copy after the batch.
     pub through: u64,
-    /// One for each changed stock, sorted by name.
+    /// One per changed stock, sorted by name.
     pub changes: Vec<StockChange>,
 }
 
 impl PublishBatch {
-    /// A batch that covers no entry. The leader sends it to learn the catalog's log position from the reply.
+    /// An empty batch. The leader sends it to learn the catalog's log position from the reply.
     pub fn empty() -> Self {
         Self { previous: 0, through: 0, changes: Vec::new() }
     }
@@ -207,7 +207,7 @@ pub struct InventorySnapshot {
 pub struct PublishReply {
     /// The log index of the catalog's copy, whether the request changed it or not. The next batch must start here.
     pub applied: u64,
-    /// The log index up to which lookups see the changes. No cache can return an older value.
+    /// The log index up to which lookups see the changes. No cache can return a stale value.
     pub exposed: u64,
     /// The checksum of the stocks in the copy. The leader trusts the reply only if its own stocks had the same checksum
     /// at the index `applied` (lease rule R11).
@@ -220,13 +220,13 @@ pub struct PublishReply {
 /// The handshake of the link on which the leader grants leases to the catalog, and publishes changed stocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogHello {
-    /// A random number that tells a restarted catalog from the earlier one.
+    /// A random number that distinguishes a restarted catalog from its previous run.
     pub incarnation: u64,
 }
 
 impl Protocol for CatalogHello {
     const PATH: &str = "/link/catalog";
-    /// A confirmation can name a stock for each trade of a log entry, each with a byte for its length.
+    /// A confirmation can list one stock per trade in a log entry, each with a length byte.
     const UP_BYTES_MAX: usize = BATCH_TRADES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 4 * 1024;
     type Up = CatalogToReplica;
     type Down = ReplicaToCatalog;
@@ -235,8 +235,8 @@ impl Protocol for CatalogHello {
 /// What the catalog sends over its connection to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogToReplica {
-    /// Asks for a lease, at fixed intervals. The lease will count from `asked_at`, a time of the catalog's clock. A
-    /// replica that grants no lease does not respond.
+    /// Requests a lease at fixed intervals. The lease starts at `asked_at` on the catalog's clock. A replica that
+    /// grants no lease does not respond.
     Renew { asked_at: Duration },
     /// The response to a batch or an inventory. The leader subtracts `waited_for_frontends` when it judges whether the
     /// catalog is slow.
@@ -250,8 +250,8 @@ pub enum CatalogToReplica {
 pub enum ReplicaToCatalog {
     /// The response to [`CatalogToReplica::Renew`], with its `asked_at`.
     Granted { asked_at: Duration, grant: LeaseGrant },
-    /// Tells the catalog the new values of the stocks that recent log entries have changed. The catalog stores them,
-    /// makes them visible to lookups, and replies with `CatalogToReplica::Published`.
+    /// Sends the catalog the new values of the stocks changed by recent log entries. The catalog stores them, makes
+    /// them visible to lookups, and replies with `CatalogToReplica::Published`.
     Batch {
         batch: PublishBatch,
         /// How long recent commits took at the leader. Trades take that long anyway, so the catalog blames a frontend
@@ -260,15 +260,15 @@ pub enum ReplicaToCatalog {
     },
     /// Replaces all stocks in the catalog's copy. The catalog replies as it does to a batch.
     Inventory(InventorySnapshot),
-    /// Tells the catalog to empty its copy, which does not match the leader's log (lease rule R11). The catalog replies
+    /// Tells the catalog to clear its copy, which does not match the leader's log (lease rule R11). The catalog replies
     /// as it does to a batch.
     DiscardCopy,
-    /// The catalog replies with [`CatalogToReplica::Confirmed`], unless the announcement has ended before that. Several
-    /// can be in flight, also beside a batch.
+    /// The catalog replies with [`CatalogToReplica::Confirmed`], unless the announcement ends first. Several can be in
+    /// flight, even alongside a batch.
     Announce(Announcement),
 }
 
-/// The body of `POST /admin/join`, with which the leader tells a new replica the cluster that it joins.
+/// The body of `POST /admin/join`, with which the leader tells a new replica which cluster it is joining.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     pub cluster_id: String,
@@ -281,13 +281,13 @@ pub struct JoinReply {
     pub incarnation: u64,
 }
 
-/// The body of `POST /admin/rejoin`, which a replica with corrupt data sends to the leader in order to be repaired.
+/// The body of `POST /admin/rejoin`, which a replica with corrupt data sends to the leader to request a repair.
 /// Each variant has the id of the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejoinRequest {
     /// Asks whether the cluster has a quorum without the sender. Changes nothing.
     Confirm(ReplicaId),
-    /// Asks to replace the voter with this number by the incarnation that now runs at its addresses.
+    /// Asks to replace the voter with this number with the incarnation now running at its addresses.
     Replace(ReplicaId),
 }
 
@@ -299,8 +299,8 @@ impl RejoinRequest {
     }
 }
 
-/// The leader's response to [`RejoinRequest`]. It names the cluster, because the replica may have lost that id with its
-/// files.
+/// The leader's response to [`RejoinRequest`]. It includes the cluster id, because the replica may have lost it with
+/// its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinReply {
     pub cluster_id: String,
@@ -309,17 +309,17 @@ pub struct RejoinReply {
 /// A lease from the leader, which permits the catalog to serve lookups for a limited time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// How long the lease lasts, counted from when the catalog sent its request.
+    /// How long the lease lasts, measured from when the catalog sent its request.
     pub duration: Duration,
     /// The catalog may use the lease only after it has exposed this log index.
     pub floor: u64,
 }
 
-/// The handshake of a frontend's link to the catalog. The frontend's cache belongs to this link, and is emptied when
+/// The handshake of a frontend's link to the catalog. The frontend's cache belongs to this link and is cleared when
 /// the link closes (lease rule R7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheHello {
-    /// A random number that tells a restarted frontend from the earlier one.
+    /// A random number that distinguishes a restarted frontend from its previous run.
     pub incarnation: u64,
     /// The address of its public listener.
     pub public: SocketAddr,
@@ -337,37 +337,37 @@ impl Protocol for CacheHello {
 /// What a frontend sends to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FrontendToCatalog {
-    /// Asks for a lease, which will count from `asked_at`, a time of the frontend's clock. A frontend sends this at
-    /// fixed intervals even if it wants no lease, because the response says whether the catalog is serving.
+    /// Requests a lease, which starts at `asked_at` on the frontend's clock. A frontend sends this at fixed intervals
+    /// even if it wants no lease, because the response says whether the catalog is serving.
     Renew { asked_at: Duration, wants_lease: bool },
-    /// The frontend has handled the oldest invalidation that it had not acknowledged. It wants the new values of at
-    /// most [`PREFETCHES_MAX`] of its stocks.
+    /// The frontend handled its oldest unacknowledged invalidation. It wants the new values of at most
+    /// [`PREFETCHES_MAX`] of its stocks.
     Acknowledge { prefetch: Vec<StockName> },
     /// At most [`FETCHES_MAX`] lookups.
     Fetch(Vec<Fetch>),
-    /// The frontend has emptied its cache and stops. The catalog closes the link.
+    /// The frontend cleared its cache and is shutting down. The catalog closes the link.
     Leave,
 }
 
-/// What the catalog sends to a frontend. The frontend must handle these messages in order, or it could cache an old
-/// value after the invalidation of that value (lease rule R7).
+/// What the catalog sends to a frontend. The frontend must handle these messages in order, or it could cache a stale
+/// value after its invalidation (lease rule R7).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CatalogToFrontend {
     /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`. Without a new lease, an earlier one stays
     /// valid until it expires.
     Renewed { asked_at: Duration, lease: Option<Duration>, serving: Serving },
-    /// The frontend must drop these stocks from its cache, and then acknowledge that.
+    /// The frontend must evict these stocks from its cache, then acknowledge.
     Invalidate(InvalidatedStocks),
     /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order. If a reading has
     /// [`Serving::Awaits`], a second one follows in [`Self::Awaited`].
     Fetched(Vec<Reading<Option<Stock>>>),
     /// The new values of invalidated stocks, including removed ones.
     Prefetched(Vec<Stock>),
-    /// The final readings for lookups that have waited. All lookups with the same [`Wait`] share one.
+    /// The final readings for lookups that had to wait. All lookups with the same [`Wait`] share one.
     Awaited(Vec<AwaitedReading>),
 }
 
-/// A wait that is over, with the result for its lookups.
+/// A completed wait, with the result for its lookups.
 pub type AwaitedReading = (Wait, Reading<Option<Stock>>);
 
 /// What a lookup waits for: the value of a stock after an announced entry.
@@ -377,7 +377,7 @@ pub struct Wait {
     pub name: StockName,
 }
 
-/// The stocks that a frontend must drop from its cache, because they are about to change.
+/// The stocks that a frontend must evict from its cache, because they are about to change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum InvalidatedStocks {
     Named(Vec<StockName>),
@@ -407,7 +407,7 @@ pub struct Reading<T> {
 
 impl<T> Reading<T> {
     /// Fails with `catalog_unavailable` if the catalog's copy is still empty. Such a reading is useless even for a
-    /// client that accepts an old value.
+    /// client that accepts a stale value.
     pub fn check_has_stocks(&self) -> Result<(), ApiError> {
         if self.index == 0 {
             // Log index 0 means that the copy is empty. Serving from it would report every stock as not found.
@@ -421,11 +421,11 @@ impl<T> Reading<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Serving {
     Yes,
-    /// The catalog has just started or discarded its copy, and waits until all earlier leases have ended.
+    /// The catalog has just started or discarded its copy, and is waiting for all earlier leases to expire.
     Silent,
     /// The catalog has no valid lease.
     NoLease,
-    /// The catalog has a lease, but may not use it until it has exposed the log index that the lease names. Or
+    /// The catalog has a lease, but may not use it until it has exposed the lease's log index. Or
     /// the lookup needs an announced entry that is overdue.
     Behind,
     /// This announced entry may have changed what was read, so the lookup must wait for it (lease rule R12).

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// The time since an origin that is fixed while the process runs.
+/// The time since an origin that is fixed for the lifetime of the process.
 ///
-/// The pure state machines take the time as an argument, so that tests and the model can drive them. Do not compare times of
-/// different processes.
+/// The pure state machines take the time as an argument, so that tests and the model can drive them. Do not compare
+/// times from different processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MonotonicTime(Duration);
 

@@ -23,7 +23,7 @@ use crate::{
     limits::READS_ORDERS_MAX,
 };
 
-/// An order as a read finds it: its record, which never changes, and what has happened to it since.
+/// An order as returned by a read: its immutable record, and what has happened to it since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOrder {
     pub record: Order,
@@ -81,10 +81,10 @@ pub struct FindOrders {
 /// The output of [`FindOrders`]: one page of orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundOrders {
-    /// The matching orders. If the query names both a stock and an account, a page can have fewer than the limit
-    /// although more follow.
+    /// The matching orders. If the query specifies both a stock and an account, a page can have fewer than the limit
+    /// even if more follow.
     pub orders: Vec<ReadOrder>,
-    /// The `after` of the next page, or its `before` if the newest come first. `None` on the last page.
+    /// The `after` of the next page, or its `before` if sorted newest first. `None` on the last page.
     pub next: Option<u64>,
     pub log_index: u64,
 }
@@ -93,14 +93,13 @@ pub struct FoundOrders {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasketById(pub u64);
 
-/// A query for up to `limit` events with numbers above `after`. A page ends early when its events are about many
-/// stocks.
+/// A query for up to `limit` events with numbers above `after`. A page ends early when its events affect many stocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindEvents {
     pub name: Option<StockName>,
     pub account: AccountFilter,
     pub after: u64,
-    /// Skips the events before the first one with this time or a later one.
+    /// Starts at the first event at or after this time.
     pub since: Option<Timestamp>,
     pub limit: usize,
 }
@@ -109,8 +108,8 @@ pub struct FindEvents {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundEvents {
     pub events: Vec<Event>,
-    /// The time of the event after which the search began. A frontend compares it with its own copy of that event, to
-    /// notice if its copy of the feed comes from another log.
+    /// The time of the event after which the search started. A frontend compares it with its own copy of that event, to
+    /// detect whether its copy of the feed comes from another log.
     pub previous_time: Option<Timestamp>,
     /// The `after` of the next page; `None` on the last page.
     pub next: Option<u64>,
@@ -122,7 +121,7 @@ pub struct FoundEvents {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedLinesOf(pub IdempotencyKey);
 
-/// A query for up to `limit` positions of an account, in the order of the stocks' names.
+/// A query for up to `limit` positions of an account, sorted by stock name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionsOf {
     pub account: AccountId,
@@ -130,12 +129,12 @@ pub struct PositionsOf {
     pub limit: usize,
 }
 
-/// A query for the stocks that have changed after this log index, including removed ones. The output is `None` if the
+/// A query for the stocks changed after this log index, including removed ones. The output is `None` if the
 /// leader no longer has these changes in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StocksChangedAfter(pub u64);
 
-/// A part of a longer list, as the output of a query.
+/// One page of a query's results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T> {
     pub items: Vec<T>,
@@ -146,7 +145,7 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Builds a page from the first `limit` items. It takes one more from `items`, to learn whether more follow.
+    /// Builds a page from the first `limit` items. It consumes one extra item to detect whether more follow.
     pub fn new(items: impl IntoIterator<Item = T>, limit: usize, log_index: u64) -> Self {
         let mut rest = items.into_iter();
         Self { items: rest.by_ref().take(limit).collect(), more: rest.next().is_some(), log_index }
@@ -179,7 +178,7 @@ pub trait TypedQuery: Clone + Into<Query> {
 /// Defines the enum [`Query`] from a list of query types, and implements [`TypedQuery`] for each of them.
 macro_rules! queries {
     ($($variant:ident($query:ty) -> $output:ty,)*) => {
-        /// Any query. Add new variants at the end, because their position is their code in requests.
+        /// Any query. Add new variants at the end, because their position is their wire tag.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Query {
             $($variant($query),)*
@@ -217,8 +216,8 @@ queries! {
 const BASKET_ITEMS: usize = 16;
 
 impl Query {
-    /// How much of a request this query uses up, counted in orders or stocks that it may return; at least 1. The
-    /// queries of one request may add up to [`READS_ORDERS_MAX`].
+    /// The cost of this query, in orders or stocks that it may return; at least 1. The queries of one request may add
+    /// up to [`READS_ORDERS_MAX`].
     pub fn items_max(&self) -> usize {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
@@ -238,7 +237,7 @@ impl Query {
         }
     }
 
-    /// The cluster version from which every leader can decode this query.
+    /// The minimum cluster version at which every leader can decode this query.
     pub fn min_version(&self) -> ClusterVersion {
         // No wildcards: whoever adds a variant must choose its version.
         match self {

@@ -1,4 +1,4 @@
-//! The number by which the configuration, messages and people name a replica.
+//! The number that identifies a replica in the configuration, in messages and to operators.
 
 /// The id of an order replica, as in the configuration. Ids start at 1.
 pub type ReplicaId = u64;

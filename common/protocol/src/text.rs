@@ -12,12 +12,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 /// The characters that must be escaped in a URL: all but the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Escapes the text, so that it can be one segment of a path or the value of a query parameter.
+/// Percent-encodes the text for use as a path segment or query value.
 pub fn url_encoded(text: &str) -> impl Display {
     utf8_percent_encode(text, RESERVED)
 }
 
-/// The text as one word for a shell, in quotes if it needs them.
+/// The text as one shell word, quoted if necessary.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@%+,".contains(letter);
     // A word that starts with `=` needs quotes too, because zsh replaces `=name` with the path of that command.
@@ -27,7 +27,7 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// The word with which `bazaar log` labels an entry that has this kind of operation, such as `trades`.
+/// The `bazaar log` label for an entry with this kind of operation, such as `trades`.
 pub fn kind(operation: &Operation) -> &'static str {
     match operation {
         Operation::Trade(_) => "trades",
@@ -72,8 +72,8 @@ pub fn command_line(listing: &Listing) -> String {
     format!("bazaar {words}{arguments}")
 }
 
-/// Returns the command that makes this change, without the binary name, and split at the place where more flags can be
-/// inserted. The second part is empty or begins with a space.
+/// Returns the command that makes this change, without the binary name, split where more flags can be inserted. The
+/// second part is empty or starts with a space.
 pub fn command_parts(listing: &Listing) -> (String, String) {
     let (verb, values, flags) = match listing.change {
         ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
@@ -92,7 +92,7 @@ pub fn command_parts(listing: &Listing) -> (String, String) {
         ListingChange::Update(update) => ("set", None, arguments(&update)),
     };
     let words = shell_word(listing.name.as_str()) + &values.unwrap_or_default();
-    // A name that starts with `-` would be taken for a flag, so it goes last, after `--`.
+    // A name that starts with `-` would be parsed as a flag, so it goes last, after `--`.
     if listing.name.as_str().starts_with('-') {
         (format!("stocks {verb}"), format!("{flags} -- {words}"))
     } else {

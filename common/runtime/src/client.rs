@@ -15,14 +15,14 @@ use crate::security::tls::{Connector, Tls};
 /// The connect timeout. TCP and TLS take one round trip each, so even with round trips of 200 ms there is time to
 /// retransmit a lost first packet.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an unused connection is kept for the next request. This is well below the idle timeout of the servers, so
-/// that no request uses a connection that the server is just closing.
+/// How long an idle connection is kept for reuse. This is well below the servers' idle timeout, so that no request
+/// races with the server closing the connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a call or the handshake of a link has failed.
+/// Why a call or link handshake failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum CallError {
-    /// There is no connection. The server did not receive the request.
+    /// Could not connect. The server did not receive the request.
     #[error("connection refused")]
     Refused,
     /// The TLS handshake failed. The server did not receive the request.
@@ -39,7 +39,7 @@ pub enum CallError {
     Api(ApiError),
 }
 
-/// The token that a user's command sends with its requests, and whether it may be sent unencrypted.
+/// The token that a CLI command sends with its requests, and whether it may be sent unencrypted.
 #[derive(Debug, Clone)]
 pub struct UserToken {
     /// The value of the `Authorization` header.
@@ -48,7 +48,7 @@ pub struct UserToken {
     pub over_http: bool,
 }
 
-/// An HTTP client for calls between processes. Clones share its connections.
+/// An HTTP client for calls between processes. Clones share its connection pool.
 #[derive(Debug, Clone)]
 pub struct Caller {
     has_tls: bool,
@@ -64,7 +64,7 @@ impl Caller {
     }
 
     /// Builds a client without a token from `builder`, which must already have the TLS settings of `connector`. Adds
-    /// the timeouts that all our clients share, and turns redirects off.
+    /// the timeouts that all our clients share, and disables redirects.
     fn with(connector: &Connector, builder: reqwest::ClientBuilder) -> Self {
         let client = builder
             .tcp_nodelay(true)
@@ -101,18 +101,18 @@ impl Caller {
         &self.client
     }
 
-    /// Starts a `GET`, with the user's token if that may go to this URL.
+    /// Starts a `GET`, with the user's token if it may be sent to this URL.
     pub fn get(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
         self.request(Method::GET, url.as_ref())
     }
 
-    /// Starts a `POST`, with the user's token if that may go to this URL.
+    /// Starts a `POST`, with the user's token if it may be sent to this URL.
     pub fn post(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
         self.request(Method::POST, url.as_ref())
     }
 
     /// Starts a request. The user's token is added only if nobody on the network could read it, or if the user allows
-    /// that. Commands already refuse unsafe addresses that the user types; this check also covers addresses that a
+    /// that. Commands already reject unsafe addresses that the user types; this check also covers addresses that a
     /// command learns from a response.
     pub fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
         let request = self.client.request(method, url);
@@ -159,7 +159,7 @@ impl Connector {
         Caller::with(self, self.client_builder())
     }
 
-    /// The HTTP client of a user's command. It sends the token, and uses the proxy if there is one.
+    /// The HTTP client for CLI commands. It sends the token, and uses the proxy if there is one.
     pub fn caller_for_user(&self, token: Option<UserToken>, proxy: Option<reqwest::Proxy>) -> Caller {
         let builder = proxy.into_iter().fold(self.client_builder(), reqwest::ClientBuilder::proxy);
         Caller { token, ..Caller::with(self, builder) }
@@ -181,7 +181,7 @@ async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A
 /// Sends a request on a connection that closes afterwards. A response with an error status becomes an error.
 async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, CallError> {
     // Ask the server to close the connection, so that the next request resolves the host name again. After two
-    // processes have swapped their addresses, a kept connection could lead to the wrong process forever.
+    // processes swap addresses, a persistent connection could point to the wrong process forever.
     let response = request.header(header::CONNECTION, "close").send().await?;
     let status = response.status();
     if !status.is_success() {
@@ -191,7 +191,7 @@ async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Cal
 }
 
 impl CallError {
-    /// Whether waiting will not help: a certificate, a setting or a data directory is wrong.
+    /// Whether the error is permanent: a certificate, a setting or a data directory is wrong.
     pub fn needs_operator(&self) -> bool {
         match self {
             Self::Untrusted(_) => true,
@@ -202,7 +202,7 @@ impl CallError {
         }
     }
 
-    /// Converts an error response of a server. The result is `Broken` if the body is not one of our JSON errors.
+    /// Converts a server's error response. The result is `Broken` if the body is not one of our JSON errors.
     pub(crate) fn of_response(status: u16, body: &[u8]) -> Self {
         match serde_json::from_slice::<ErrorBody>(body) {
             Ok(body) => Self::Api(body.error),
@@ -210,8 +210,7 @@ impl CallError {
         }
     }
 
-    /// Classifies an error of the HTTP or TLS library. `is_connect` says that it occurred while the connection was
-    /// being opened.
+    /// Classifies an error from the HTTP or TLS library. `is_connect` means it occurred while connecting.
     pub(crate) fn of(error: &(dyn Error + 'static), is_timeout: bool, is_connect: bool) -> Self {
         if let Some(reason) = handshake_failure(error, is_connect) {
             Self::Untrusted(reason.clone())

@@ -23,8 +23,8 @@ use crate::{
     security::tls::Connector,
 };
 
-/// The largest response body that is read. It is enough for a full batch with the longest error messages, or for a list
-/// of all stocks.
+/// The maximum response body size, enough for a full batch with the longest error messages, or for a list of all
+/// stocks.
 const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// One HTTP/1.1 connection to a server. Dropping this value closes the connection, unless it was upgraded to a link.
@@ -33,7 +33,7 @@ pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// Reads and writes the socket. `None` after a failure.
     task: Option<AbortOnDropHandle<hyper::Result<()>>>,
-    /// The address from which this host has connected.
+    /// The connection's local address.
     pub local_ip: IpAddr,
 }
 
@@ -52,7 +52,7 @@ impl Connection {
         Ok(Self { sender, task: Some(task), local_ip })
     }
 
-    /// Sends a request, and returns when the head of the response has arrived.
+    /// Sends a request and returns once the response head arrives.
     pub(crate) async fn send(&mut self, request: Request<Bytes>) -> Result<Response<Incoming>, CallError> {
         let sending = async {
             self.sender.ready().await?;
@@ -62,8 +62,8 @@ impl Connection {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        // hyper may report only that the connection has closed, for example after the server has rejected our
-        // certificate. The task that drives the connection ends with the real cause, so we return that error.
+        // hyper may report only that the connection closed, for example after the server rejected our certificate. The
+        // task that drives the connection ends with the real cause, so we return that error.
         if (error.is_canceled() || error.is_closed())
             && let Some(task) = self.task.take()
             && let Ok(Err(cause)) = task.await
@@ -83,7 +83,7 @@ impl Connection {
 /// Reads a whole response body. Fails if it is longer than `bytes_max`.
 pub(crate) async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, CallError> {
     let collected = Limited::new(body, bytes_max).collect().await;
-    // The two flags say that a failure here is neither a timeout nor a failure to connect.
+    // The two flags mean: not a timeout, not a connect error.
     Ok(collected.map_err(|error| CallError::of(&*error, false, false))?.to_bytes())
 }
 
@@ -92,7 +92,7 @@ pub async fn connect(address: &str) -> Result<TcpStream, CallError> {
     let invalid = |error| CallError::Broken(format!("invalid address '{address}': {error}"));
     let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build().map_err(invalid)?;
     let mut connector = HttpConnector::new_with_resolver(Resolver);
-    // Send small messages at once. Otherwise Nagle's algorithm and delayed acknowledgements delay them by 40 ms.
+    // Send small messages immediately. Otherwise Nagle's algorithm and delayed ACKs add 40 ms.
     connector.set_nodelay(true);
     // The connector divides its timeout among the host's addresses of one family (IPv4 or IPv6). The second timeout,
     // around the whole call, also covers the DNS lookup.
@@ -101,8 +101,8 @@ pub async fn connect(address: &str) -> Result<TcpStream, CallError> {
     Ok(connected.map_err(|error| connect_error(&error))?.into_inner())
 }
 
-/// Classifies a failure to connect. The result is `Refused` only if the other host has actively refused the connection,
-/// because callers conclude from it that the process is not running.
+/// Classifies a connect error. The result is `Refused` only if the remote host actively refused the connection, because
+/// callers then assume that the process is not running.
 fn connect_error(error: &(dyn Error + 'static)) -> CallError {
     let mut causes = iter::successors(Some(error), |error| (*error).source());
     match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {
@@ -123,7 +123,7 @@ impl From<hyper::Error> for CallError {
         if error.is_parse() {
             return Self::Broken("the response is not HTTP; check that both sides have the same [tls]".into());
         }
-        // The two flags say that this is neither a timeout nor a failure to connect.
+        // The two flags mean: not a timeout, not a connect error.
         Self::of(&error, false, false)
     }
 }

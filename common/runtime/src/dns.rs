@@ -21,16 +21,16 @@ use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::time::timeout;
 
-/// How long the outcome of a lookup is used without a new one, even if it is a failure.
+/// How long a lookup result is cached, even a failure.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// How long a caller waits for a new answer before it uses the old one.
+/// How long a caller waits for a fresh result before falling back to the stale one.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(20);
-/// The cache is cleared when it has more names.
+/// The cache is cleared when it exceeds this many names.
 const NAMES_MAX: usize = 1_024;
 
 /// The addresses of one host name. Their port is always 0.
 type Addresses = Arc<[SocketAddr]>;
-/// A lookup, for which several callers can wait.
+/// A lookup that several callers can await.
 type Lookup = Shared<BoxFuture<'static, Outcome>>;
 
 static NAMES: Names = Names { entries: Mutex::new(BTreeMap::new()), fresh_for: FRESH_FOR };
@@ -50,7 +50,7 @@ struct CacheEntry {
     lookup: Option<Lookup>,
 }
 
-/// How and when a lookup has ended.
+/// How and when a lookup finished.
 #[derive(Clone)]
 struct Outcome {
     result: Result<Addresses, Arc<io::Error>>,
@@ -58,8 +58,8 @@ struct Outcome {
 }
 
 impl Names {
-    /// Returns the addresses of `host`. Starts `look_up`, unless a lookup is running or has just ended. If the lookup is
-    /// slow or fails, an old answer is returned where there is one.
+    /// Returns the addresses of `host`. Starts `look_up`, unless a lookup is running or has just finished. If the
+    /// lookup is slow or fails, returns a stale result if there is one.
     async fn find<F>(&self, host: &str, look_up: impl FnOnce(String) -> F) -> io::Result<Addresses>
     where
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
@@ -90,7 +90,7 @@ impl Names {
         }
     }
 
-    /// Whether the cache has an answer for `host`, however old.
+    /// Whether the cache has a result for `host`, however stale.
     fn is_known(&self, host: &str) -> bool {
         self.entries().get_mut(host).is_some_and(|entry| {
             entry.take_answer();
@@ -104,8 +104,8 @@ impl Names {
 }
 
 impl CacheEntry {
-    /// If the newest lookup has ended, stores its answer and returns when it ended. After a failed lookup, the previous
-    /// answer stays.
+    /// If the latest lookup has finished, stores its result and returns when it finished. A failed lookup keeps the
+    /// previous result.
     fn take_answer(&mut self) -> Option<Instant> {
         let Outcome { result, at } = self.lookup.clone()?.now_or_never()?;
         self.answer = result.ok().or(self.answer.take());
@@ -113,7 +113,7 @@ impl CacheEntry {
     }
 }
 
-/// Asks the system's resolver for the addresses of `host`, without the cache. The call requires a port, so we pass 0.
+/// Asks the system's resolver for the addresses of `host`, bypassing the cache. The call requires a port, so we pass 0.
 async fn resolve(host: String) -> io::Result<Addresses> {
     Ok(tokio::net::lookup_host((host, 0)).await?.collect())
 }

@@ -8,7 +8,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`process`] | Starts and ends a process: arguments, logs, runtime, signals. |
+//! | [`process`] | Starts and stops a process: arguments, logs, runtime, signals. |
 //! | [`http`] | Serves HTTP, with limits on connections, bodies and time. |
 //! | [`link`] | Keeps persistent connections between processes. Trades, Raft messages and leases travel over them. |
 //! | [`client`], [`connection`], [`dns`] | Open connections, and make the rare calls that need no link. |

@@ -95,8 +95,8 @@ pub struct Ready(pub String);
 #[openapi(components(schemas(ErrorBody, Problem)))]
 struct Base;
 
-/// The finished description as JSON. It has a type of its own, because utoipa would take a handler's argument of the
-/// type `Bytes` for the request body.
+/// The finished description as JSON. It has a dedicated type, because utoipa would treat a `Bytes` handler argument as
+/// the request body.
 #[derive(Clone)]
 struct Document(Bytes);
 
@@ -162,8 +162,8 @@ fn reference(section: &str, name: &str) -> Value {
 }
 
 /// Removes `null` from the types of optional response fields. utoipa allows `null` for every `Option`, but our
-/// responses leave such a field out when it has no value. Required fields, the cursors of pages (`next_…`) and request
-/// bodies (`…Body`) can really be `null`, and stay as they are.
+/// responses omit such a field when it has no value. Required fields, page cursors (`next_…`) and request bodies
+/// (`…Body`) can really be `null`, and are left unchanged.
 fn omit_nulls(schemas: &mut Value) {
     for (_, schema) in fields(schemas).filter(|(name, _)| !name.ends_with("Body")) {
         let required = schema["required"].as_array().cloned().unwrap_or_default();
@@ -203,8 +203,8 @@ fn complete(operation: &mut Value) {
     if operation["requestBody"].is_object() {
         kinds.extend([RequestTimeout, PayloadTooLarge, UnsupportedMediaType]);
     }
-    // utoipa describes an optional body as one that can be `null`, and generated clients then cannot leave the body
-    // out. So we remove the `null`.
+    // utoipa describes an optional body as nullable, and generated clients then cannot omit it. So we remove the
+    // `null`.
     if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema") {
         remove_null_variant(schema);
     }
@@ -233,9 +233,9 @@ fn complete(operation: &mut Value) {
     }
 }
 
-/// Serializes the document with the names that generated clients use: `StockResponse` for `Data<Stock>`, and `StockList`
-/// for `Data<Vec<Stock>>`. utoipa calls them `Data_Stock` and `Data_Vec_Stock`, and copies `Stock` into both, from which
-/// a generator would make three unrelated types.
+/// Serializes the document with the names that generated clients use: `StockResponse` for `Data<Stock>`, and
+/// `StockList` for `Data<Vec<Stock>>`. utoipa calls them `Data_Stock` and `Data_Vec_Stock`, and copies `Stock` into
+/// both, from which a generator would produce three unrelated types.
 fn name_envelopes(mut document: Value) -> String {
     let schemas = &mut document["components"]["schemas"];
     let mut renamed = Vec::new();
@@ -256,7 +256,7 @@ fn name_envelopes(mut document: Value) -> String {
 
 /// The response that all errors refer to. Each error has some of its headers.
 ///
-/// It leaves out the form `Problem`, which only comes on request. Generated types would be a union of both forms, and
+/// It omits the `Problem` form, which is only sent on request. Generated types would be a union of both forms, and
 /// `error.kind` would not compile.
 fn error_response() -> Value {
     let error = ApiError::from(Rejection::InsufficientQuantity { available: 2 });

@@ -7,22 +7,22 @@ use crate::{
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
 };
 
-/// An accepted basket: trades that happen together. A basket can change only while it is an open hold.
+/// An accepted basket: trades that execute atomically. A basket can change only while it is an open hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basket {
-    /// Ids count up from 1. A restore from a backup skips some, so that no id ever names two baskets.
+    /// Ids count up from 1. A restore from a backup skips some, so that no id is ever reused.
     pub id: u64,
-    /// The key of the request that made it. Its scope names the token that owns the basket.
+    /// The key of the request that created it. Its scope identifies the token that owns the basket.
     pub key: IdempotencyKey,
     pub state: BasketState,
     pub lines: Vec<PricedLine>,
     pub account: Option<AccountId>,
     pub reference: Option<Reference>,
-    /// When it was made.
+    /// The creation time.
     pub time: Timestamp,
-    /// The deadline, if it was made as a hold.
+    /// The deadline, if it was created as a hold.
     pub expires: Option<Timestamp>,
-    /// The order number of the first line, once it is confirmed. The other lines have the following numbers.
+    /// The order number of the first line, once it is confirmed. The other lines are numbered consecutively.
     pub first_order: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ pub struct PricedLine {
     pub quantity: Quantity,
     /// The price per unit when these units were bought or first held.
     pub price: Cents,
-    /// Whether a manager has set `price`. If the hold is changed, such a price does not pass to the new lines.
+    /// Whether a manager set `price`. If the hold is changed, such a price does not carry over to the new lines.
     pub has_own_price: bool,
 }
 
@@ -59,6 +59,6 @@ impl Basket {
     }
 }
 
-/// The lines that made a basket fail, each with its index (from 0) and the reason.
+/// The rejected lines of a basket, each with its zero-based index and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedLines(pub Vec<(usize, Rejection)>);

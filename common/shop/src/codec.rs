@@ -1,6 +1,6 @@
 //! The record format on disk and on the wire: a version byte, then postcard.
 //!
-//! Postcard stores neither the names of fields nor their number, so a type that gains a field has a new layout. A new
+//! Postcard stores neither field names nor a field count, so a type that gains a field has a new layout. A new
 //! variant at the end of an enum changes no existing record.
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The first byte of every record.
 pub const RECORD_VERSION: u8 = 1;
 
-/// Why bytes cannot be read as a record. A caller must reject the message or stop, and never use a default instead.
+/// A record decoding error. The caller must reject the message or stop, never fall back to a default.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error("corrupt record: no data")]
@@ -62,7 +62,7 @@ impl postcard::ser_flavors::Flavor for Append<'_> {
     }
 }
 
-/// Decodes a record that fills `bytes`.
+/// Decodes a record that spans all of `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first().ok_or(DecodeError::Empty)? {
         (&RECORD_VERSION, body) => decode_body(body),
@@ -70,7 +70,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-/// Decodes the part of a record after its version byte. Fails if any bytes are left over.
+/// Decodes the part of a record after its version byte. Fails on trailing bytes.
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }

@@ -1,4 +1,4 @@
-//! The hashes with which processes compare their data: a chain over all orders, and a checksum of all stocks.
+//! The hashes that processes use to compare their data: a chain over all orders, and a checksum of all stocks.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{codec, inventory::Stock, order::Order};
 
-/// The size of the stack buffer in which a digest and an order are hashed together. It fits an order with a key of
-/// usual length; larger orders take a slower path.
+/// The size of the stack buffer in which a digest and an order are hashed together. It fits an order with a typical
+/// key; larger orders take a slower path.
 const CHAINED_BYTES: usize = 256;
 
 /// A hash over all orders up to some number. Replicas with equal digests at the same number have the same orders.
@@ -17,13 +17,13 @@ const CHAINED_BYTES: usize = 256;
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The digest after one more order.
+    /// Extends the digest with an order.
     #[must_use]
     pub fn extended(&self, order: &Order) -> Self {
         self.extended_by_record(&codec::encode(order))
     }
 
-    /// The digest after one more order, given as it is stored.
+    /// Extends the digest with an encoded order.
     #[must_use]
     pub fn extended_by_record(&self, record: &[u8]) -> Self {
         // Hash this digest followed by the record. Both are first copied into one buffer, because that is faster than
@@ -51,10 +51,10 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// A checksum of all stocks, by which the leader verifies the catalog's copy. It detects accidental corruption, not
+/// A checksum of all stocks, which the leader uses to verify the catalog's copy. It detects accidental corruption, not
 /// tampering.
 ///
-/// It is the sum of one hash for each stock, so a change costs the same however many stocks there are.
+/// It is the sum of per-stock hashes, so an update takes constant time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StocksChecksum(u64);
 
@@ -64,14 +64,14 @@ impl StocksChecksum {
         Self(stocks.into_iter().map(hash_stock).fold(0, u64::wrapping_add))
     }
 
-    /// Updates the checksum for a stock that has changed from `before` to `after`. For a new stock, `before` is `None`.
+    /// Updates the checksum for a stock that changed from `before` to `after`. For a new stock, `before` is `None`.
     pub fn replace(&mut self, before: Option<&Stock>, after: &Stock) {
         self.0 = self.0.wrapping_sub(before.map_or(0, hash_stock)).wrapping_add(hash_stock(after));
     }
 }
 
 /// Hashes all fields of a stock. It avoids the `Hash` trait, whose results may differ between machines and between
-/// versions of Rust.
+/// Rust versions.
 fn hash_stock(stock: &Stock) -> u64 {
     let Stock {
         name,

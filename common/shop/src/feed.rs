@@ -1,4 +1,4 @@
-//! The feed: every change of the stocks and holds, in order and without gaps (ADR 0025).
+//! The feed: every change to stocks and holds, in order and without gaps (ADR 0025).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub enum Event {
 }
 
 crate::values::open_enum::open_enum! {
-    /// What an event says has happened.
+    /// The event type.
     pub enum EventType {
         Order = "order",
         HoldMade = "hold_made",
@@ -33,8 +33,8 @@ crate::values::open_enum::open_enum! {
     }
 }
 
-/// An event about a hold, or about a manager's stock change. Such events are stored as records of their own, whereas
-/// the event of an order is the order itself.
+/// A hold event or a manager's stock change. These are stored as separate records, whereas an order doubles as its own
+/// event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherEvent {
     /// The position of this event in the feed.
@@ -46,11 +46,11 @@ pub struct OtherEvent {
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
     pub basket: Option<u64>,
-    /// The deadline of the hold.
+    /// The hold's deadline.
     pub expires: Option<Timestamp>,
-    /// If a manager has changed a stock: the stock after that change.
+    /// For a manager's stock change: the resulting stock.
     pub stock: Option<Stock>,
-    /// One for each stock that the event is about, in name order.
+    /// One per affected stock, in name order.
     pub changes: Vec<UnitChange>,
 }
 
@@ -61,7 +61,7 @@ pub struct Progress {
     pub orders: u64,
 }
 
-/// What an event adds to the units of one stock. The sums over all events are the stock's `on_hand` and `held`.
+/// An event's unit deltas for one stock. The sums over all events are the stock's `on_hand` and `held`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
@@ -108,7 +108,7 @@ impl Event {
         }
     }
 
-    /// The name of the token whose request caused this event, if there was one.
+    /// The name of the token whose request caused this event, if any.
     pub fn token(&self) -> Option<&str> {
         match self {
             Self::Order(order) => order.key.scope(),
@@ -123,7 +123,7 @@ impl Event {
         }
     }
 
-    /// How this event changes the units of each stock that it is about.
+    /// The unit deltas for each affected stock.
     pub fn changes(&self) -> Vec<UnitChange> {
         match self {
             Self::Order(order) => {
@@ -135,7 +135,7 @@ impl Event {
         }
     }
 
-    /// The size of this event, for limiting pages: 1 for an order, and otherwise the number of stocks that it is about.
+    /// The size of this event, for limiting pages: 1 for an order, and otherwise the number of affected stocks.
     pub fn weight(&self) -> usize {
         match self {
             Self::Order(_) => 1,

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::values::AccountId;
 
-/// Whose orders, events or holds a query finds.
+/// Filters orders, events or holds by account.
 ///
-/// The leader applies the filter before it cuts a page. If a frontend left items out afterwards, the cursor of the page
-/// would reveal them.
+/// The leader filters before paginating. If a frontend filtered afterwards, the page cursor would reveal the hidden
+/// items.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountFilter {
     #[default]
@@ -39,7 +39,7 @@ impl From<Option<AccountId>> for AccountFilter {
 /// A query for up to `limit` open holds with ids above `after`. A page ends early when its baskets have many lines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenHolds {
-    /// Selects the holds that were made with the token of this name. If it is given, `account` is ignored.
+    /// Selects the holds created with the named token. If set, `account` is ignored.
     pub token: Option<String>,
     pub account: AccountFilter,
     pub after: u64,

@@ -10,7 +10,7 @@ use crate::{
     values::{Cents, Quantity, Side, StockName},
 };
 
-/// Something that the shop sells, with its price, its units and the rules for trading it.
+/// An item that the shop sells, with its price, units and trading rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stock {
     pub name: StockName,
@@ -18,20 +18,20 @@ pub struct Stock {
     pub price: Cents,
     /// The units that exist and are not sold. Held units count; sold ones do not, even if they are not shipped yet.
     pub on_hand: u64,
-    /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
+    /// The total quantity bought and sold. It saturates at [`STOCK_QUANTITY_MAX`].
     pub trade_volume: u64,
     /// 1 when first listed, plus one for each order, each listing change, and each line that is held or released.
-    /// It goes on after a removal.
+    /// Removing the stock does not reset it.
     pub version: u64,
     /// Sells and managers cannot raise `on_hand` above this; returns can. `None` stands for [`STOCK_QUANTITY_MAX`].
     pub max_quantity: Option<u64>,
     pub is_removed: bool,
-    /// The units that open holds have reserved. This can exceed `on_hand` if a manager has lowered that.
+    /// The units reserved by open holds. Can exceed `on_hand` if a manager lowered it.
     pub held: u64,
     pub sellers: Sellers,
     /// The maximum number of units that one account may own and hold together, or `None` for no limit.
     pub max_per_account: Option<u64>,
-    /// A closed stock takes no buys, sells or new holds.
+    /// A closed stock accepts no buys, sells or new holds.
     pub is_open: bool,
     /// The version at which a manager last set or changed `on_hand`.
     pub counted_version: u64,
@@ -42,12 +42,12 @@ pub struct Stock {
 pub struct AccountPosition {
     /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
     pub quantity: i64,
-    /// The units that the account's open holds have reserved.
+    /// The units reserved by the account's open holds.
     pub held: u64,
 }
 
 impl Stock {
-    /// A stock without rules, as it is when it is first listed.
+    /// A newly listed stock without rules.
     pub fn new(name: StockName, price: Cents, on_hand: u64) -> Self {
         Self {
             name,
@@ -70,12 +70,12 @@ impl Stock {
         self.on_hand.saturating_sub(self.held)
     }
 
-    /// How many more units are held than are on hand. This is 0 unless a manager has lowered the stock below its holds.
+    /// The units held in excess of those on hand. 0 unless a manager lowered the stock below its holds.
     pub fn shortfall(&self) -> u64 {
         self.held.saturating_sub(self.on_hand)
     }
 
-    /// Rejects a stock that has more than its maximum.
+    /// Rejects a stock that exceeds its maximum.
     fn check_maximum(&self) -> Result<(), Rejection> {
         let max = self.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
         if self.on_hand > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
@@ -89,8 +89,8 @@ impl Stock {
         }
     }
 
-    /// Whether the stock is on the market, which means that it has not been removed. A removed stock keeps its record,
-    /// so that its versions continue if it is listed again.
+    /// Whether the stock is on the market (not removed). A removed stock keeps its record, so that its versions
+    /// continue if it is relisted.
     pub fn is_listed(&self) -> bool {
         !self.is_removed
     }
@@ -105,10 +105,10 @@ pub struct StockChange {
 }
 
 impl StockChange {
-    /// Combines changes that are in log order into one for each stock, sorted by name.
+    /// Coalesces changes, given in log order, into one per stock, sorted by name.
     pub fn merge(changes: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut merged: Vec<Self> = changes.into_iter().collect();
-        // The sort is stable, and fast because the changes of each entry are sorted already.
+        // The sort is stable, and fast because each entry's changes are already sorted.
         merged.sort_by_key(|change| change.stock.name);
         merged.dedup_by(|later, first| {
             // A stock's first change gives the previous version, and the last one the new state.
@@ -196,7 +196,7 @@ pub enum Movement {
     Release,
 }
 
-/// A stock, and the position in it of the account that trades, if there is one.
+/// A stock and the trading account's position in it, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Balances {
     pub stock: Stock,
@@ -204,7 +204,7 @@ pub struct Balances {
 }
 
 impl Balances {
-    /// Decides a trade, and returns the balances after it.
+    /// Decides a trade and returns the resulting balances.
     pub fn trade(self, trade: &Trade) -> Result<Self, Rejection> {
         self.check_listed()?;
         self.stock.check_version(trade.stock_version)?;
@@ -212,8 +212,8 @@ impl Balances {
         Ok(self.moved(Movement::Trade(trade.side), trade.quantity))
     }
 
-    /// Checks whether a buy, a sell or a hold is allowed, and returns the first rule that it breaks. The stock must be
-    /// listed and open, the price within the client's limit, and the quantity within the limits of stock and account.
+    /// Checks whether a buy, a sell or a hold is allowed, and returns the first rule that it violates. The stock must
+    /// be listed and open, the price within the client's limit, and the quantity within the stock and account limits.
     pub fn check(&self, line: &Line) -> Result<(), Rejection> {
         let stock = &self.stock;
         let quantity = line.quantity.get();
@@ -235,12 +235,12 @@ impl Balances {
         }
     }
 
-    /// Rejects a stock that has been removed, as if it did not exist.
+    /// Rejects a removed stock as if it did not exist.
     fn check_listed(&self) -> Result<(), Rejection> {
         if self.stock.is_listed() { Ok(()) } else { Err(Rejection::StockNotFound) }
     }
 
-    /// Rejects a buy that would exceed the limit per account, or the units that are available.
+    /// Rejects a buy that would exceed the per-account limit or the available units.
     fn check_buy(&self, quantity: u64) -> Result<(), Rejection> {
         if let (Some(max), Some(position)) = (self.stock.max_per_account, self.position) {
             // Held units count. Otherwise an account could hold its limit many times, and confirm all of these holds.
@@ -279,8 +279,8 @@ impl Balances {
         Ok((self.moved(if restock { Movement::Trade(Side::Sell) } else { Movement::Discard }, quantity), restock))
     }
 
-    /// Decides the purchase of held units, and returns the new balances. It is rejected only if a manager has lowered
-    /// the stock so far that too few units exist. In that case, the holds that are confirmed first get the units.
+    /// Decides the purchase of held units and returns the new balances. It is rejected only if a manager lowered the
+    /// stock so far that too few units exist. In that case, the holds that are confirmed first get the units.
     pub fn confirm(self, quantity: Quantity) -> Result<Self, Rejection> {
         if quantity.get() > self.stock.on_hand {
             return Err(Rejection::InsufficientQuantity { available: self.stock.on_hand });
@@ -288,8 +288,8 @@ impl Balances {
         Ok(self.moved(Movement::Confirm, quantity))
     }
 
-    /// Returns the balances after moving `quantity` units, with the stock's version raised by one. It checks no rule,
-    /// so the caller must have done that.
+    /// Returns the balances after moving `quantity` units, with the stock's version incremented. The caller must check
+    /// the rules first.
     ///
     /// # Panics
     /// If the movement takes more units than are on hand or held.
@@ -308,8 +308,8 @@ impl Balances {
         let stock = &mut self.stock;
         stock.on_hand = stock.on_hand.strict_add_signed(on_hand);
         stock.held = stock.held.strict_add_signed(held);
-        // The volume is only a statistic, so it stops counting at its limit. If that limit rejected trades instead, one
-        // client could stop a stock for good.
+        // The volume is only a statistic, so it saturates. If reaching the limit rejected trades instead, one client
+        // could block a stock forever.
         stock.trade_volume = stock.trade_volume.saturating_add(owned.unsigned_abs()).min(STOCK_QUANTITY_MAX);
         stock.version += 1;
         if let Some(position) = &mut self.position {
@@ -329,14 +329,14 @@ impl Line {
     }
 }
 
-/// Decides a trade without an account, and returns the new state of the stock.
+/// Decides a trade without an account and returns the updated stock.
 pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
     let stock = *stock.ok_or(Rejection::StockNotFound)?;
     Ok(Balances { stock, position: None }.trade(trade)?.stock)
 }
 
-/// Decides a request to list, change or remove a stock, and returns the new state of the stock. `records` is the number
-/// of all stocks, including removed ones.
+/// Decides a request to list, change or remove a stock, and returns the updated stock. `records` is the total number of
+/// stocks, including removed ones.
 pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
     // `listed` is the stock for changes that need it on the market. `new` builds the stock for a request to list it.
     let listed = stock.copied().filter(Stock::is_listed).ok_or(Rejection::StockNotFound);
@@ -364,13 +364,13 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
         changed.check_maximum()?;
     }
     let version = stock.map_or(0, |stock| stock.version) + 1;
-    // `counted_version` records the last change of the units by a manager, so other changes leave it as it is.
+    // `counted_version` records when a manager last changed the units, so other changes preserve it.
     let keeps_units =
         matches!(listing.change, ListingChange::Reprice { .. } | ListingChange::Update(Update { quantity: None, .. }));
     Ok(Stock { version, counted_version: if keeps_units { changed.counted_version } else { version }, ..changed })
 }
 
-/// Returns the stock with the fields of `update` applied. The caller checks the maximum and raises the version.
+/// Returns the stock with the fields of `update` applied. The caller checks the maximum and increments the version.
 fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
     stock.check_version(update.version)?;
     let on_hand = match update.quantity {
@@ -381,12 +381,12 @@ fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
         Some(QuantityChange::Available(quantity)) => quantity.saturating_add(stock.held),
         Some(QuantityChange::Count { on_hand, since: None }) => on_hand,
         Some(QuantityChange::Count { on_hand, since: Some(since) }) => {
-            // The count was taken at the version `since.version`. Reject it if a manager has changed the units after
-            // that. Otherwise importing the same count twice would apply its difference twice.
+            // The count was taken at `since.version`. Reject it if a manager changed the units after that. Otherwise
+            // importing the same count twice would apply its difference twice.
             if !(stock.counted_version..=stock.version).contains(&since.version) {
                 return Err(Rejection::StockChanged { version: stock.version });
             }
-            // The counted units, corrected by what was sold and returned since the count.
+            // The counted units, adjusted for sales and returns since the count.
             on_hand.saturating_add(stock.on_hand).saturating_sub(since.on_hand)
         }
         Some(QuantityChange::Lower(by)) => {

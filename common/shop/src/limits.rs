@@ -1,4 +1,4 @@
-//! The limits of values and of the state.
+//! Limits on values and state size.
 
 /// The maximum length of a stock's name.
 pub const STOCK_NAME_BYTES_MAX: usize = 64;
@@ -6,7 +6,7 @@ pub const STOCK_NAME_BYTES_MAX: usize = 64;
 pub const ACCOUNT_BYTES_MAX: usize = 64;
 /// The maximum length of an idempotency key, as a client sends it.
 pub const KEY_BYTES_MAX: usize = 255;
-/// The maximum number of characters in the reference of an order.
+/// The maximum number of characters in an order reference.
 pub const REFERENCE_CHARS_MAX: usize = 64;
 /// The maximum length of a token's name.
 pub const TOKEN_NAME_BYTES_MAX: usize = 32;
@@ -22,9 +22,9 @@ pub const BASKET_LINES_MAX: usize = 2_048;
 /// sized. For a larger basket, the frontend must send the request again with the real number. All replicas must use the
 /// same value: changing it needs a new cluster version.
 pub const BASKET_LINES_USUAL: u16 = 64;
-/// The longest time for which a hold can be made or extended: one week.
+/// The maximum duration of a hold or an extension: one week.
 pub const HOLD_SECONDS_MAX: u32 = 604_800;
-/// The maximum number of open holds in a cluster. It is limited because replicas keep all deadlines in memory.
+/// The maximum number of open holds in a cluster. It is bounded because replicas keep all deadlines in memory.
 pub const HOLDS_MAX: usize = 250_000;
 /// The maximum number of stocks in a cluster, including removed ones.
 pub const STOCKS_MAX: usize = 200_000;

@@ -13,24 +13,24 @@ use crate::{
 /// The content of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The entry raises the cluster to this version, if it is not there yet.
+    /// The entry raises the cluster to this version if necessary.
     pub version: ClusterVersion,
     /// When the leader received the operations.
     pub time: Timestamp,
     /// The operations, which are decided in order and independently. A command without operations is a *sweep*: it ends
-    /// holds that have expired.
+    /// expired holds.
     pub operations: Vec<Operation>,
 }
 
 impl Command {
-    /// Creates a command with the newest cluster version and the time 0, which suits tests and examples.
+    /// Creates a command with the newest cluster version and timestamp 0, for tests and examples.
     pub fn new(operations: Vec<impl Into<Operation>>) -> Self {
         let operations = operations.into_iter().map(Into::into).collect();
         Self { version: version::NEWEST, time: Timestamp::from_millis(0), operations }
     }
 }
 
-/// A change of the replicated state. Add new variants at the end, because their position is their code in the log.
+/// A change to the replicated state. Add new variants at the end, because their position is their tag in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     Trade(Trade),
@@ -53,25 +53,25 @@ impl Operation {
         }
     }
 
-    /// A hash of the request, which tells a retry from a different request with the same key. It covers what the client
-    /// sent, and nothing that the service has added. It is stored, so it must never change for a given request.
+    /// A hash of the request, which distinguishes a retry from a different request with the same key. It covers what
+    /// the client sent, and nothing that the service added. It is stored, so it must never change for a given request.
     #[cfg(feature = "internal")]
     pub fn fingerprint(&self) -> u64 {
         match self {
-            // The numbers 1 to 4 below (and 0 for a trade) keep the hashes of different kinds of operations apart.
+            // The numbers 1 to 4 below (and 0 for a trade) provide domain separation between operation kinds.
             Self::Trade(trade) => trade.fingerprint(),
             Self::Listing(Listing { key: _, name, change, reference }) => fingerprint(1, &(name, change, reference)),
             Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
                 let sent_account = if *is_account_implied { &None } else { account };
                 fingerprint(2, &(lines, sent_account, reference, hold_seconds))
             }
-            // The fields that the frontend adds, such as `actor`, are left out, because they can differ in a retry.
+            // Fields added by the frontend, such as `actor`, are excluded because they can differ in a retry.
             Self::OnBasket(BasketRequest { id, action, .. }) => fingerprint(3, &(id, action)),
             Self::Return(Return { number, quantity, restock, .. }) => fingerprint(4, &(number, quantity, restock)),
         }
     }
 
-    /// The cluster version from which every replica can apply this operation. Until then, it fails with `upgrading`.
+    /// The minimum cluster version for this operation. Below it, the operation fails with `upgrading`.
     pub fn min_version(&self) -> ClusterVersion {
         // No wildcards: whoever adds a variant must choose its version.
         match self {
@@ -83,7 +83,7 @@ impl Operation {
     /// that pass this check.
     ///
     /// # Errors
-    /// If a number of lines or a duration is out of range, or a hold contains a sell.
+    /// If a line count or a duration is out of range, or a hold contains a sell.
     pub fn validate(&self) -> Result<(), InvalidValue> {
         match self {
             Self::Basket(basket) => match basket.hold_seconds {
@@ -95,7 +95,7 @@ impl Operation {
         }
     }
 
-    /// Estimates the work of applying this operation, where a single trade counts as 1. Queues and log entries limit
+    /// Estimates the cost of applying this operation, where a single trade counts as 1. Queues and log entries limit
     /// the sum of these weights.
     pub fn weight(&self) -> usize {
         match self {
@@ -128,13 +128,13 @@ pub struct Trade {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     pub limit_price: Option<Cents>,
-    /// A price per unit that a manager has set in place of the stock's price.
+    /// A unit price set by a manager, overriding the stock's price.
     pub price: Option<Cents>,
-    /// If this is set, the trade is rejected unless the stock has this version.
+    /// If set, the trade is rejected unless the stock has this version.
     pub stock_version: Option<u64>,
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
-    /// Whether the frontend has taken `account` from the client's token, because the request named none.
+    /// Whether the frontend took `account` from the client's token because the request omitted it.
     pub is_account_implied: bool,
     /// See [`crate::Order::legacy_side`].
     pub legacy_side: Option<Box<str>>,
@@ -158,7 +158,7 @@ impl Trade {
         }
     }
 
-    /// This trade as a line of a basket, so that trades and baskets can share their rules.
+    /// This trade as a basket line, so that trades and baskets can share their rules.
     pub fn line(&self) -> Line {
         Line {
             name: self.name,
@@ -169,7 +169,7 @@ impl Trade {
         }
     }
 
-    /// A hash of what the client has sent, which tells a retry from a different request. See
+    /// A hash of what the client sent, which distinguishes a retry from a different request. See
     /// [`Operation::fingerprint`].
     #[cfg(feature = "internal")]
     pub fn fingerprint(&self) -> u64 {
@@ -186,7 +186,7 @@ impl Trade {
             is_account_implied,
             legacy_side: _,
         } = self;
-        // Leave out an account that was taken from the client's token. The token may be bound to another account before
+        // Exclude an account taken from the client's token. The token may be bound to another account before
         // a retry, and the retry must still have the same hash.
         let account = if *is_account_implied { &None } else { account };
         fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
@@ -212,10 +212,10 @@ pub struct NewBasket {
     pub key: IdempotencyKey,
     pub lines: Vec<Line>,
     pub account: Option<AccountId>,
-    /// Whether the frontend has taken `account` from the client's token, because the request named none.
+    /// Whether the frontend took `account` from the client's token because the request omitted it.
     pub is_account_implied: bool,
     pub reference: Option<Reference>,
-    /// Reserves quantities and prices for this long, instead of making orders at once.
+    /// Reserves quantities and prices for this long, instead of creating orders immediately.
     pub hold_seconds: Option<u32>,
 }
 
@@ -227,7 +227,7 @@ fn validate_count(count: usize) -> Result<(), InvalidValue> {
     Err(InvalidValue(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")))
 }
 
-/// Checks the number of a hold's lines, and that they are all buys.
+/// Checks a hold's line count, and that all lines are buys.
 fn validate_held(lines: &[Line]) -> Result<(), InvalidValue> {
     validate_count(lines.len())?;
     match lines.iter().position(|line| line.side == Side::Sell) {
@@ -252,7 +252,7 @@ pub struct BasketRequest {
     pub id: u64,
     pub action: BasketAction,
     pub actor: Actor,
-    /// The number of lines in the basket, if an earlier attempt has shown that it has more than usual.
+    /// The basket's line count, if an earlier attempt found it unusually large.
     pub lines: Option<u16>,
 }
 
@@ -272,7 +272,7 @@ pub enum BasketAction {
         total: Option<Total>,
     },
     Cancel,
-    /// Gives a hold other lines, a deadline that counts from now, or both.
+    /// Replaces a hold's lines, its deadline (relative to now), or both.
     Change {
         lines: Option<Vec<Line>>,
         hold_seconds: Option<u32>,
@@ -291,14 +291,14 @@ pub enum BasketAction {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ReturnedLine {
-    /// The index in the basket's `lines`, from 0.
+    /// The zero-based index in the basket's `lines`.
     #[cfg_attr(feature = "internal", schema(maximum = 2047))]
     pub index: usize,
     pub quantity: Quantity,
 }
 
 impl ReturnedLine {
-    /// Names `quantity` units of the line with this index.
+    /// Selects `quantity` units of the line with this index.
     pub fn new(index: usize, quantity: Quantity) -> Self {
         Self { index, quantity }
     }
@@ -324,8 +324,8 @@ impl BasketAction {
         }
     }
 
-    /// Checks the number of lines and the duration. Also rejects a change that is empty or has a sell, and a return
-    /// that names a line twice.
+    /// Checks the line count and the duration. Also rejects a change that is empty or has a sell, and a return that
+    /// lists a line twice.
     pub fn validate(&self) -> Result<(), InvalidValue> {
         match self {
             Self::Confirm { .. } | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
@@ -351,7 +351,7 @@ impl BasketAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Return {
     pub key: IdempotencyKey,
-    /// The number of the order.
+    /// The order number.
     pub number: u64,
     /// `None` returns all that is left of the order.
     pub quantity: Option<Quantity>,
@@ -360,12 +360,12 @@ pub struct Return {
     pub actor: Actor,
 }
 
-/// Which baskets and orders the sender of a request may change. The scope of the request's key names its token.
+/// Which baskets and orders the sender of a request may change. The scope of the request's key identifies its token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Actor {
     /// The sender may change any basket or order. In a cluster without tokens, every sender is an administrator.
     Admin,
-    /// The sender may change the baskets and orders that were made with the same token.
+    /// The sender may change the baskets and orders created with the same token.
     Token,
     /// Like [`Self::Token`], for a token that is bound to this account. Baskets and orders of other accounts are
     /// reported as not found.
@@ -385,7 +385,7 @@ pub enum Sellers {
 
 impl fmt::Display for Sellers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A formatter is a serde serializer, so this writes the same lower-case name as JSON has.
+        // A formatter is a serde serializer, so this writes the same lower-case name as in JSON.
         self.serialize(f)
     }
 }
@@ -405,7 +405,7 @@ pub struct Listing {
     pub key: IdempotencyKey,
     pub name: StockName,
     pub change: ListingChange,
-    /// The manager's own text, for the feed.
+    /// Free-form text from the manager, for the feed.
     pub reference: Option<Reference>,
 }
 
@@ -440,7 +440,7 @@ impl ListingChange {
     }
 }
 
-/// Changes several fields of a stock in one step. `None` keeps a field, and `Some(None)` removes a maximum.
+/// Updates several stock fields atomically. `None` keeps a field, and `Some(None)` removes a maximum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
     pub price: Option<Cents>,
@@ -453,10 +453,10 @@ pub struct Update {
     pub version: Option<u64>,
 }
 
-/// A change of the units on hand. It can leave fewer than are held.
+/// A change to the units on hand. It can leave fewer than are held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuantityChange {
-    /// Sets the units that can be bought. Held units come on top of this number.
+    /// Sets the units available to buy, excluding held units.
     Available(u64),
     /// Sets the units on hand to the result of a count. With `since`, the count was taken at an earlier version of the
     /// stock, and the sales and returns after that version are applied to it.
@@ -465,12 +465,12 @@ pub enum QuantityChange {
     Lower(u64),
 }
 
-/// The stock as it was when it was counted. What has been sold or returned since then still counts.
+/// The stock's state when it was counted. Later sales and returns still apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Since {
-    /// The change is rejected if a manager has changed the units after this version.
+    /// The change is rejected if a manager changed the units after this version.
     #[cfg_attr(feature = "internal", schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64))]
     pub version: u64,
     #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64))]

@@ -14,32 +14,32 @@ use crate::{
 pub struct Order {
     /// 1, 2, 3, … without gaps.
     pub number: u64,
-    /// All orders of a basket have the key of the request that made the basket.
+    /// All orders in a basket share the key of the request that created it.
     pub key: IdempotencyKey,
     pub name: StockName,
     pub side: Side,
-    /// The side as a legacy client has spelled it, such as `Buy`, unless that is our spelling. Such a client
-    /// expects its own spelling when it reads the order.
+    /// The side as a legacy client spelled it, such as `Buy`, unless that is our spelling. Such a client expects its
+    /// own spelling when it reads the order.
     pub legacy_side: Option<Box<str>>,
     pub quantity: Quantity,
     /// The price per unit at the time of the trade.
     pub price: Cents,
     /// The stock's version after this order.
     pub stock_version: u64,
-    /// The index of the log entry that made this order.
+    /// The index of the log entry that created this order.
     pub log_index: u64,
     /// When the leader received the trade.
     pub time: Timestamp,
-    /// The client's own text.
+    /// Free-form text from the client.
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
     /// The id of the basket, if this order is a line of one.
     pub basket: Option<u64>,
     /// The number of the buy that this sell returns.
     pub returns: Option<u64>,
-    /// False for a return that has not added its units to the stock.
+    /// False for a return that was not restocked.
     pub restock: bool,
-    /// How many events before this order were not orders. Adding `number` gives the order's event number in the feed.
+    /// The number of non-order events before this order. Adding `number` gives the order's event number in the feed.
     pub other_events: u64,
 }
 
@@ -78,7 +78,7 @@ impl Order {
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
 ///
-/// An outcome has a small, fixed size. Any trade can name any earlier key of its client, and apply then reads that
+/// An outcome has a small, fixed size. Any trade can reuse any earlier key of its client, and apply then reads that
 /// key's outcome, so a large one would make a small request expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
@@ -94,13 +94,13 @@ pub enum Outcome {
         shortfall: u64,
     },
     Rejected(Rejection),
-    /// The basket with this id was made, changed, confirmed or cancelled.
+    /// The basket with this id was created, changed, confirmed or cancelled.
     Basket {
         id: u64,
     },
     /// Lines of a basket were rejected. The list of these lines is stored in a separate row.
     BasketRejected,
-    /// Lines of a basket were returned, as `count` orders from the number `first` on. The total is negative.
+    /// Lines of a basket were returned, as `count` orders starting at `first`. The total is negative.
     Returned {
         first: u64,
         count: u64,
@@ -111,7 +111,8 @@ pub enum Outcome {
 /// The outcome stored for a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredOutcome {
-    /// The hash of the request that first used the key. It tells a retry from a different request with the same key.
+    /// The hash of the request that first used the key. It distinguishes a retry from a different request with the same
+    /// key.
     pub fingerprint: u64,
     pub log_index: u64,
     pub outcome: Outcome,
@@ -119,8 +120,8 @@ pub struct StoredOutcome {
 
 #[cfg(feature = "internal")]
 impl StoredOutcome {
-    /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be
-    /// decided differently by now. Any other operation is a client error, and changes nothing.
+    /// The decision for a later operation with the same key. A retry gets the original outcome, even if it would be
+    /// decided differently now. Any other operation is a client error and changes nothing.
     pub fn repeated_by(&self, operation: &crate::Operation) -> Decision {
         if self.fingerprint == operation.fingerprint() { Decision::Replayed(self.outcome) } else { Decision::KeyReused }
     }
@@ -137,14 +138,14 @@ pub enum Decision {
     KeyReused,
     /// The key is new, and the trade or return became an order. Price and time save the frontend a read of that order.
     Ordered { number: u64, stock_version: u64, price: Cents, time: Timestamp },
-    /// The key is new, and this is the basket afterwards.
+    /// The key is new, and this is the resulting basket.
     Basket(Box<Basket>),
     /// The key is new, and these lines made its basket fail.
     BasketRejected(RejectedLines),
-    /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
+    /// The leader has no outcome for the key and did not propose the operation, because disks are full.
     NoSpace,
-    /// The basket has `lines` lines, which is more than the request has declared. Nothing is stored, and the frontend
-    /// sends the request again with this number.
+    /// The basket has `lines` lines, more than the request declared. Nothing is stored, and the frontend retries with
+    /// this number.
     RetryWithLineCount { lines: u16 },
 }
 

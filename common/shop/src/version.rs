@@ -1,6 +1,6 @@
 //! The cluster version, which enables rolling upgrades (ADR 0012).
 //!
-//! Every log entry names a version, and the highest one applied so far is the version of the cluster. It decides which
+//! Every log entry carries a version, and the highest one applied so far is the cluster version. It decides which
 //! operations the leader accepts, and by which rules they are applied. So all replicas change their behaviour at the
 //! same log entry, whichever release each of them runs.
 //!
@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | everything in the first release |
 
-/// The number that says which operations and rules all replicas of a cluster support.
+/// Identifies the operations and rules that all replicas of a cluster support.
 pub type ClusterVersion = u8;
 
 /// Every cluster has at least this version.
@@ -19,9 +19,9 @@ pub const NEWEST: ClusterVersion = 1;
 /// Returns the version to which the cluster can be raised from `current`, or `None` if it must stay.
 ///
 /// `members` has the newest version that each member supports, or `None` for a member that does not respond. Such a
-/// member prevents the raise, because it may run an old release that cannot apply newer entries.
+/// member blocks the upgrade, because it may run an old release that cannot apply newer entries.
 pub fn next(current: ClusterVersion, members: &[Option<ClusterVersion>]) -> Option<ClusterVersion> {
-    // `None` sorts before every version, so one member that does not respond makes this return `None`.
+    // `None` sorts before every version, so one unresponsive member makes this return `None`.
     let common = members.iter().copied().min()??;
     if common > current { Some(common) } else { None }
 }

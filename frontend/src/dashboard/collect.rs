@@ -97,7 +97,7 @@ impl Collector {
         self.addresses.iter().map(|(id, address)| (*id, address.admin.clone())).collect()
     }
 
-    /// Forgets the earlier traffic. Call this when updates resume after a pause, because a rate over that pause would
+    /// Resets the traffic history. Call this when updates resume after a pause, because a rate over that pause would
     /// be misleading.
     pub(crate) fn reset_rates(&mut self) {
         self.meter.reset();
@@ -151,7 +151,7 @@ impl Collector {
             (Some(_), Err(error)) => Some(absence(error)),
             _ => None,
         };
-        // The error of a request can contain the catalog's address.
+        // A request error can contain the catalog's address.
         let catalog = catalog_absence.as_ref().map(|absence| absence.state().to_owned()).or(catalog);
         let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &frontends);
         apply_membership(&mut replicas);
@@ -229,7 +229,7 @@ impl Collector {
         replica
     }
 
-    /// Extends a timeout by the time that a request needs to travel to the farthest replica and back.
+    /// Extends a timeout by the round-trip time to the farthest replica.
     fn with_travel(&self, limit: Duration) -> Duration {
         limit + self.gateway.travel_time()
     }
@@ -253,7 +253,7 @@ impl Collector {
             }
             self.last_known.extend(replica.raft.clone().map(|raft| (replica.id, raft)));
         }
-        // The data of other replicas can be outdated, so only the leader can change a known address.
+        // Other replicas' data can be stale, so only the leader can change a known address.
         let known = newest_leader(replicas).and_then(|leader| leader.raft.as_ref());
         let members = known.map_or(&[][..], |raft| &raft.membership.members);
         self.addresses.extend(members.iter().map(|member| (member.id, ReplicaAddresses::of(member))));

@@ -193,7 +193,7 @@ fn is_equal(given: &str, token: &str) -> bool {
     given.len() == token.len() && differences == 0
 }
 
-/// Whether `name` is a replica number or `catalog`. Anything else could be taken for a flag of `bazaar`, which itself
+/// Whether `name` is a replica number or `catalog`. Anything else could be parsed as a flag of `bazaar`, which itself
 /// checks that the process exists.
 fn is_process(name: &str) -> bool {
     name == "catalog" || ((1..=2).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_digit()))

@@ -15,7 +15,7 @@ pub(crate) const STORIES_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have responded to this frontend. A leader that is cut off from
-/// the other replicas keeps responding until the frontend hears of the new one. This also allows for different clocks.
+/// the other replicas keeps responding until the frontend hears of the new one. This also allows for clock skew.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
 
 /// The events of all replicas, newest first.
@@ -55,7 +55,7 @@ pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
 }
 
 /// Returns the last failovers, newest first. An election counts only if this frontend saw an outage, or if a replica that had
-/// followed the old leader took part. That leaves out a start of the whole cluster.
+/// followed the old leader took part. That excludes a full cluster start.
 pub(crate) fn failovers(replicas: &[ReplicaState], outages: &[ObservedOutage]) -> Vec<ObservedFailover> {
     let observed = Failover::all(&history(replicas)).into_iter().rev().map(|mut failover| {
         let outage = outage_during(&failover, outages);
@@ -81,10 +81,10 @@ fn outage_during(failover: &Failover, outages: &[ObservedOutage]) -> Option<Obse
 /// Adds what this frontend did during `outage` to the steps of `failover`.
 fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     let leader = failover.leader;
-    // The leader records when it was found, and the clock of its machine can be ahead.
+    // The leader records when it was found, and its clock can be ahead.
     let found = failover.time_of(|action| matches!(action, Action::RouteFound { .. }));
     let found = found.or(failover.ready()).unwrap_or(failover.elected);
-    // A trade that was already in flight is delayed only from the cut on.
+    // A trade that was already in flight is delayed only once the partition starts.
     let cut = failover.time_of(|action| *action == Action::Isolated).unwrap_or_default();
     let mut add = |at: Option<UnixMs>, replica, action| {
         if let Some(at) = at {
@@ -102,8 +102,8 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAnswered);
 }
 
-/// Returns the last catch-ups that none of the `failovers` contains, newest first. A return that changed nothing is left
-/// out, and so is the first start of a replica.
+/// Returns the last catch-ups that none of the `failovers` contains, newest first. A rejoin that changed nothing is
+/// omitted, and so is the first start of a replica.
 pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover]) -> Vec<CatchUp> {
     let matters = |step: &Step| match step.action {
         Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn events_do_not_show_internal_addresses() {
-        let reason = || "replica 3 at 127.0.0.1:16018 does not answer".to_owned();
+        let reason = || "replica 3 at 127.0.0.1:16018 does not respond".to_owned();
         let hidden = [
             EventDetails::FollowerLost { replica: 3, reason: reason() },
             EventDetails::NoLeader { reason: reason() },

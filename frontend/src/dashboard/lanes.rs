@@ -43,7 +43,7 @@ pub(crate) struct Lane<'a> {
 #[derive(Debug)]
 pub(crate) struct Lanes<'a> {
     pub(crate) rows: Vec<Lane<'a>>,
-    /// The leader of each term, as far as the events tell.
+    /// The leader of each term, where known from the events.
     leaders: BTreeMap<u64, ReplicaId>,
 }
 

@@ -78,7 +78,7 @@ mod tests {
         let alice = Auth::load(Some(&config)).unwrap().check(&headers, Permission::Read).unwrap();
 
         let caller = Caller::new();
-        // A busy machine can miss the time limit of an attempt.
+        // A busy machine can exceed the per-attempt timeout.
         let seen_by = async |sender| {
             let attempt = async || fetch(&caller, &admin, 5, &sender).await.ok();
             let entry = bazaar_test_support::wait_until("the entry arrives", attempt).await.unwrap();

@@ -79,7 +79,7 @@ const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Ui {
     auth: Auth,
     parts: watch::Sender<Parts>,
-    /// One unit for each open event stream.
+    /// One permit per open event stream.
     watchers: Pool,
     /// Limits the memory for the log entries that clients request.
     entries: BodyMemory,
@@ -162,7 +162,7 @@ impl Ui {
         self.wakeup.notify_one();
     }
 
-    /// Makes sure that the collecting task runs, and waits until it has a recent update, or until a timeout has passed.
+    /// Ensures that the collecting task runs, and waits until it has a recent update, or until a timeout.
     async fn wait_until_current(&self) {
         self.register_visit();
         let is_current = |parts: &Parts| parts.updated_at.is_some_and(|at| at.elapsed() < STALE_AFTER);

@@ -111,7 +111,7 @@ impl ReplicaState {
         self.raft.as_ref().filter(|_| self.is_current)
     }
 
-    /// Whether this replica calls itself the leader, but cannot commit.
+    /// Whether this replica claims leadership but cannot commit.
     pub(crate) fn has_lost_majority(&self) -> bool {
         self.current().is_some_and(|raft| raft.role == Role::Leader && raft.problem.is_some())
     }
@@ -126,7 +126,7 @@ impl ReplicaState {
     pub(crate) fn report(&self, now: f64) -> ReplicaReport {
         let elected = self.events().iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
         let leads_for = match elected {
-            // The event has the time of the replica's clock, which can be ahead of ours.
+            // The event's timestamp is from the replica's clock, which can be ahead of ours.
             Some(event) if self.leads() => {
                 Some(Duration::from_secs_f64((now - event.unix_ms as f64).max(0.0) / 1_000.0))
             }

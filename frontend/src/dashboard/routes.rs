@@ -18,7 +18,7 @@ use bazaar_runtime::{
 
 use super::{Ui, control, log_entry, render, stream};
 
-/// Allows only files of this frontend, and no inline scripts or styles.
+/// Allows only same-origin resources, and no inline scripts or styles.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -86,7 +86,7 @@ async fn entry(
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("replica {replica} does not exist")));
     };
     // Reserve memory first, because an entry can hold a whole batch of trades. This also limits concurrent fetches, so
-    // that clients cannot take all connections of the replica's admin listener.
+    // that clients cannot exhaust the replica's admin connections.
     let _memory = ui.entries.reserve(2 * BATCH_BODY_BYTES_MAX).await?;
     Ok(match log_entry::fetch(&ui.caller, &admin, index, &sender).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),

@@ -35,7 +35,7 @@ pub(super) async fn events(State(ui): State<Arc<Ui>>, sender: Sender, headers: H
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();
     };
     ui.register_visit();
-    // End the stream at the shutdown, which an open stream would otherwise delay.
+    // End the stream on shutdown, which an open stream would otherwise delay.
     let events = updates(ui.parts.subscribe(), watcher, may_read).take_until(async move { shutdown.cancelled().await });
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()
 }
@@ -50,7 +50,7 @@ fn updates(
     // Mark the value as new, so that the first event does not wait for the next update.
     parts.mark_changed();
     // `seen` is the number of the last update that this browser has received. `watcher` is only carried along, so that
-    // the stream keeps its place among the open dashboards.
+    // the stream keeps its dashboard slot.
     stream::unfold((watcher, parts, may_read, 0), async |(watcher, mut parts, may_read, seen)| {
         parts.changed().await.ok()?;
         if !may_read() {

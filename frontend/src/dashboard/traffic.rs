@@ -106,7 +106,7 @@ pub(crate) struct Traffic {
     pub(crate) samples: Vec<Sample>,
     /// Number of errors since startup, by kind.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// The share of lookups since startup that were cache hits.
+    /// The cache hit ratio since startup.
     pub(crate) cached: Option<f64>,
 }
 
@@ -159,7 +159,7 @@ impl Meter {
         self.traffic.clone()
     }
 
-    /// Forgets all readings. Call this when updates resume after a pause, because a rate over that pause would be
+    /// Discards all readings. Call this when updates resume after a pause, because a rate over that pause would be
     /// misleading.
     pub(crate) fn reset(&mut self) {
         *self = Self::default();

@@ -13,7 +13,7 @@ use bazaar_protocol::{
 use bazaar_runtime::CallError;
 use bazaar_shop::{Operation, order::Decision};
 
-/// How many calls of one batcher may be in flight at the same time.
+/// The maximum number of in-flight calls per batcher.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
 /// Backoff after a failed call, unless another leader is found meanwhile.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ pub trait Item: Clone {
     type Response: Clone + std::fmt::Debug + Eq;
     /// The largest total [`Self::size`] of one call.
     const CALL_SIZE_MAX: usize;
-    /// Whether a call that has failed may nevertheless have changed something.
+    /// Whether a failed call may still have had side effects.
     const IS_WRITE: bool;
 
     /// How much of a call's capacity this item takes. A single trade takes 1.
@@ -38,7 +38,7 @@ pub trait Item: Clone {
     /// Wraps an output in the variant of [`GatewayEffect`] for this kind of item.
     fn effect(output: Output<Self>) -> GatewayEffect;
 
-    /// Looks at the leader's responses to one request. If the leader has refused to execute some of it, returns the
+    /// Inspects the leader's responses to one request. If the leader refused to execute some of it, returns the
     /// error that the client gets instead.
     fn refusal(_responses: &[Self::Response]) -> Option<ApiError> {
         None
@@ -58,7 +58,7 @@ impl Item for Operation {
         GatewayEffect::Operations(output)
     }
 
-    /// Returns the error `no_space` if the leader has refused any of the operations for lack of disk space.
+    /// Returns the error `no_space` if the leader rejected any of the operations for lack of disk space.
     fn refusal(decisions: &[Decision]) -> Option<ApiError> {
         decisions.contains(&Decision::NoSpace).then(ApiError::no_space)
     }
@@ -98,7 +98,7 @@ pub enum Output<I: Item> {
     Respond { id: WorkId, result: Result<Vec<I::Response>, ApiError> },
 }
 
-/// A client's request that has no response yet.
+/// A pending client request.
 #[derive(Debug)]
 struct PendingRequest<I> {
     id: WorkId,
@@ -109,13 +109,13 @@ struct PendingRequest<I> {
     maybe_applied: bool,
 }
 
-/// A call to the leader that is in flight.
+/// An in-flight call to the leader.
 #[derive(Debug)]
 struct Call<I> {
     route: Route,
     requests: Vec<PendingRequest<I>>,
     /// How many requests at the front of `requests` have already failed at their deadline. They stay in the list,
-    /// because the leader's responses are assigned by position.
+    /// because the leader's responses are matched by position.
     expired: usize,
 }
 
@@ -165,8 +165,8 @@ impl<I: Item> Batcher<I> {
         }
     }
 
-    /// Whether requests are waiting and another call may start: either no call is in flight, or there is room for one
-    /// more and enough requests have gathered.
+    /// Whether requests are waiting and another call may start: either no call is in flight, or there is capacity for
+    /// one more and enough requests have accumulated.
     fn can_send(&self) -> bool {
         let has_room = self.calls.len() < CONCURRENT_CALLS_MAX && self.is_batch_large_enough();
         !self.waiting.is_empty() && (self.calls.is_empty() || has_room)
@@ -229,10 +229,10 @@ impl<I: Item> Batcher<I> {
         }
     }
 
-    /// Returns the requests of a failed call to the queue. They keep their keys, which makes another call safe.
+    /// Returns the requests of a failed call to the queue. They keep their keys, which makes a retry safe.
     fn requeue(&mut self, call: Call<I>, outcome: CommitStatus) {
         for mut request in call.requests.into_iter().skip(call.expired) {
-            // Once set, this flag stays set, because a later rejection says nothing about an earlier call whose
+            // This flag is sticky, because a later rejection says nothing about an earlier call whose
             // response was lost.
             request.maybe_applied |= outcome == CommitStatus::Unknown;
             self.waiting.push_back(request);
@@ -258,7 +258,7 @@ impl<I: Item> Batcher<I> {
         let mut fail = |request: &PendingRequest<I>| {
             let error = match (I::IS_WRITE, request.maybe_applied) {
                 (false, _) => unavailable(),
-                // The entry may be committed, now or later. A client that took this for a failure would buy twice.
+                // The entry may be committed, now or later. A client that treated this as a failure would buy twice.
                 (true, true) => outcome_unknown(&unavailable()),
                 (true, false) => unavailable().with_outcome(CommitStatus::NotApplied),
             };
@@ -268,7 +268,7 @@ impl<I: Item> Batcher<I> {
             fail(&request);
         }
         for call in self.calls.values_mut() {
-            // The request stays in its call, whose responses are assigned by position.
+            // The request stays in its call, whose responses are matched by position.
             while let Some(request) = call.requests.get_mut(call.expired).filter(|request| request.deadline <= now) {
                 call.expired += 1;
                 // Its call is still in flight.
@@ -278,7 +278,7 @@ impl<I: Item> Batcher<I> {
         }
     }
 
-    /// The earliest deadline of all requests that have no response yet.
+    /// The earliest deadline of all pending requests.
     pub fn next_deadline(&self) -> Option<MonotonicTime> {
         let waiting = self.waiting.front().map(|request| request.deadline);
         let sent =
@@ -288,7 +288,7 @@ impl<I: Item> Batcher<I> {
 }
 
 impl Batcher<Operation> {
-    /// When the oldest request without a response arrived.
+    /// When the oldest pending request arrived.
     pub fn waiting_since(&self) -> Option<MonotonicTime> {
         // A request's deadline is its arrival plus the timeout, so subtract the timeout from the earliest deadline.
         Some(MonotonicTime::from_origin(self.next_deadline()?.since_origin().saturating_sub(self.timeout)))
@@ -302,7 +302,7 @@ pub enum GatewayEffect {
     Queries(Output<Query>),
 }
 
-/// A replica that has confirmed that it leads.
+/// A replica that has confirmed its leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
     pub replica: ReplicaId,

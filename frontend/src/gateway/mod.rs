@@ -82,10 +82,10 @@ use crate::{
 /// How many round trips an HTTP request to another process may need: three for a new connection with TLS, and three
 /// more for the work that the request causes.
 const TRAVEL_ROUND_TRIPS: u32 = 6;
-/// How long [`Gateway::leader`] waits if none is known. That covers a usual failover.
+/// How long [`Gateway::leader`] waits if none is known. That covers a typical failover.
 const LEADER_PATIENCE: Duration = Duration::from_millis(200);
 
-/// The last leader changes, oldest first.
+/// Recent leader changes, oldest first.
 type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 
 /// Handle to the gateway; cheap to clone.
@@ -110,7 +110,7 @@ impl Gateway {
         (Self { inboxes, replicas, places, outages }, tokio::spawn(work))
     }
 
-    /// The last leader changes, oldest first.
+    /// Recent leader changes, oldest first.
     pub(crate) fn outages(&self) -> Vec<Outage> {
         self.outages.lock().clone()
     }
@@ -120,7 +120,7 @@ impl Gateway {
         self.replicas.directory().leader().map(|(id, _)| id)
     }
 
-    /// What to add to the timeout of an HTTP request for the distance between the hosts.
+    /// Extra HTTP timeout to allow for network latency between hosts.
     pub(crate) fn travel_time(&self) -> Duration {
         self.replicas.longest_round_trip() * TRAVEL_ROUND_TRIPS
     }
@@ -175,7 +175,7 @@ impl Gateway {
         query.decode_output(&self.submit(&self.inboxes.queries, vec![sent]).await?[0])
     }
 
-    /// Describes the current leader. If none is known, waits a moment for one.
+    /// Describes the current leader. If none is known, waits briefly for one.
     ///
     /// # Errors
     /// `no_leader` or `no_quorum`.
@@ -195,7 +195,7 @@ impl Gateway {
         })
     }
 
-    /// Sets the metrics for the length and the limit of the queue.
+    /// Sets the queue length and limit metrics.
     pub(crate) fn update_gauges(&self) {
         metrics::GATEWAY_WAITING.gauge().set(self.places.used() as f64);
         metrics::GATEWAY_WAITING_MAX.gauge().set(self.places.size() as f64);
@@ -213,7 +213,7 @@ impl Gateway {
         Err(ApiError::new(ErrorKind::Overloaded, "too many requests are waiting for the leader; try again"))
     }
 
-    /// Hands `items` to the gateway's task, and waits until there is one response for each.
+    /// Submits `items` to the gateway's task, and waits until there is one response for each.
     async fn submit<I: Item>(
         &self,
         inbox: &mpsc::UnboundedSender<Submission<I>>,
@@ -224,7 +224,7 @@ impl Gateway {
         inbox.send((items, PendingResponse::new(reply, places))).map_err(|_| stopping())?;
         match response.await {
             Ok(result) => result,
-            // The gateway's task has ended without a response. It may already have sent the write to the leader.
+            // The gateway's task exited without responding. It may already have sent the write to the leader.
             Err(_) if I::IS_WRITE => {
                 let message = "this frontend stopped before the trade was acknowledged; retry with the same key";
                 Err(ApiError::new(ErrorKind::OutcomeUnknown, message).with_outcome(CommitStatus::Unknown))

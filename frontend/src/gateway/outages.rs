@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bazaar_protocol::{MonotonicTime, ReplicaId};
 
-/// How many outages are remembered. The oldest one is forgotten first.
+/// How many outages are retained. The oldest is evicted first.
 pub const OUTAGES_MAX: usize = 16;
 /// Responses within this time after a new leader was found belong to the outage.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -45,7 +45,7 @@ impl Outage {
     }
 }
 
-/// The sign of life that an event of the gateway gives from the current leader.
+/// What a gateway event shows about the current leader's liveness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     None,
@@ -70,7 +70,7 @@ impl Outages {
         self.newest.iter()
     }
 
-    /// Updates the record after each event of the gateway. `leader` is the gateway's leader after that event, and
+    /// Updates the record after each gateway event. `leader` is the gateway's leader after that event, and
     /// `waiting_since` returns the arrival of the oldest pending trade. Returns whether the leader or an outage has
     /// changed.
     pub fn observe(
@@ -138,7 +138,7 @@ fn update(
     if signal == Signal::Answer {
         match outage.found {
             Some(_) => outage.first_answer = outage.first_answer.or(Some(now)),
-            // No new leader was found yet, so this is a late response of the old one.
+            // No new leader was found yet, so this is a late response from the old one.
             None => outage.last_answer = Some(now),
         }
     }

@@ -18,7 +18,7 @@ pub enum GatewayEvent {
     Queries(Input<Query>),
     /// The result of the health checks: the leader, or why there is none.
     Leader(Result<Route, ApiError>),
-    /// The time of `next_wake` has come.
+    /// The `next_wake` timer fired.
     Tick,
 }
 
@@ -27,7 +27,7 @@ pub enum GatewayEvent {
 pub struct GatewayState {
     leader: Result<Route, ApiError>,
     operations: Batcher<Operation>,
-    /// Queries have a queue of their own, so that reads do not wait for the fsync of trades.
+    /// Queries have a separate queue, so that reads do not wait for the fsync of trades.
     queries: Batcher<Query>,
     last_call: CallId,
 }

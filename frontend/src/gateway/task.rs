@@ -43,7 +43,7 @@ type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 /// A client's request on its way to the task: its items, and where the response goes.
 pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
 
-/// The channels through which requests reach the task. They need no limit of their own, because each request holds
+/// The channels through which requests reach the task. They can be unbounded, because each request holds
 /// slots in the gateway's bounded pool.
 #[derive(Clone)]
 pub(super) struct Inboxes {
@@ -127,7 +127,7 @@ async fn keep_query_link(replicas: Arc<Replicas>, links: QueryLinks, id: Replica
     }
 }
 
-/// A client's request that has no response yet.
+/// A pending client request.
 pub(super) struct PendingResponse<I: Item> {
     arrived: Instant,
     /// For logs and traces.
@@ -148,8 +148,8 @@ impl<I: Item> PendingResponse<I> {
         Self { arrived: Instant::now(), context, shared: None, attempts: 0, reply, _places: places }
     }
 
-    /// Logs slow and failed requests, and ends their spans. The log line connects the ID of the client's request with
-    /// that of the call, which the leader and the catalog log.
+    /// Logs slow and failed requests, and ends their spans. The log line correlates the client's request ID with the
+    /// call ID, which the leader and the catalog log.
     fn log_result(&self, error: Option<&ApiError>) {
         let Some(context) = &self.context else { return };
         let took = self.arrived.elapsed();
@@ -158,7 +158,7 @@ impl<I: Item> PendingResponse<I> {
             Span::note("gateway", trace, took, shared);
         }
         if self.attempts == 0 {
-            // The request was never sent to a leader, so the HTTP server's own log line says all there is to say.
+            // The request was never sent to a leader, so the HTTP server's own log line is sufficient.
             return;
         }
         let failed = error.filter(|error| error.code >= 500);
@@ -248,7 +248,7 @@ impl GatewayTask {
     }
 
     /// Returns the channels for new requests, and the future that runs the gateway. The caller must spawn that future,
-    /// which never ends.
+    /// which runs forever.
     pub(super) fn start(mut self) -> (Inboxes, impl Future<Output = ()>) {
         let (operations, mut new_operations) = mpsc::unbounded_channel();
         let (queries, mut new_queries) = mpsc::unbounded_channel();
@@ -317,7 +317,7 @@ impl GatewayTask {
         I::EVENT(Input::Arrived(works))
     }
 
-    /// Does what the state machine has asked for: responds to a client, or starts a call to the leader.
+    /// Performs a state machine effect: responds to a client, or starts a call to the leader.
     fn perform<I: SentItem>(&mut self, output: Output<I>) {
         match output {
             Output::Respond { id, result } => {
@@ -387,10 +387,10 @@ impl GatewayTask {
         (shared, span)
     }
 
-    /// Returns whether an event is a sign of life from the current leader, for the record of outages.
+    /// Returns whether an event shows that the current leader is alive, for outage tracking.
     fn signal(&self, event: &GatewayEvent) -> Signal {
         match event {
-            // A late response of an old leader says nothing about the current one.
+            // A late response from an old leader says nothing about the current one.
             GatewayEvent::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
                 Signal::Answer
             }

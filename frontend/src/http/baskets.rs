@@ -40,8 +40,8 @@ use super::{
 
 /// A line in a response can be this many times as long as in the request.
 const RESPONSE_GROWTH: usize = 4;
-/// The maximum number of attempts for a basket request. It is retried if the basket has more lines than it made room
-/// for. After this many attempts, the client gets `overloaded`.
+/// The maximum number of attempts for a basket request. It is retried if the basket has more lines than it reserved
+/// memory for. After this many attempts, the client gets `overloaded`.
 const ATTEMPTS_MAX: usize = 4;
 /// The rejections that all requests about a basket have in common.
 const SETTLE_ERRORS: [ErrorKind; 3] = [ErrorKind::BasketNotFound, ErrorKind::HoldExpired, ErrorKind::KeyReused];
@@ -203,8 +203,8 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
             match writes::decide(app, Operation::OnBasket(request.clone())).await? {
                 Decision::RetryWithLineCount { lines } => {
                     request.lines = Some(lines);
-                    // Release the old reservation first. Requests that held memory while waiting for more could block
-                    // each other.
+                    // Release the old reservation first. Requests that held memory while waiting for more could
+                    // deadlock.
                     drop(memory);
                     memory = reserve(lines).await?;
                 }

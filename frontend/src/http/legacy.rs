@@ -72,7 +72,7 @@ pub(crate) async fn flat_stock(
     }
 }
 
-/// Builds a JSON response without a newline at the end, because legacy clients compare the bytes of the body.
+/// Builds a JSON response without a trailing newline, because legacy clients compare the bytes of the body.
 fn exact<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, serde_json::to_vec(body).expect("every response can be serialized"))
 }
@@ -218,7 +218,7 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
     .await
 }
 
-/// Reads a trade from a URL-encoded form, with the usual limits on the size and the time of a body.
+/// Reads a trade from a URL-encoded form, with the usual body size limit and timeout.
 async fn read_form(request: Request) -> Result<LegacyTrade, ApiFailure> {
     const FORM: &str = "application/x-www-form-urlencoded";
     accept_media_type(request.headers(), FORM)?;
@@ -241,7 +241,7 @@ struct LegacyOrder {
     quantity: Quantity,
 }
 
-/// Responds to `GET /orders?order_no=7` with that order, under the legacy names of its fields.
+/// Responds to `GET /orders?order_no=7` with that order, using the legacy field names.
 pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
     let order = match reader.order(number).await {
         Err(ApiFailure(error)) if error.kind == ErrorKind::OrderNotFound => return Ok(not_found("order not found")),

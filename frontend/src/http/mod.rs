@@ -91,10 +91,10 @@ use crate::{
     order_stream::Streams,
 };
 
-/// The assumed size of the list of stocks, until one was fetched.
+/// The assumed size of the list of stocks, until the first fetch.
 pub(crate) const FIRST_LIST_BYTES: usize = 4 * 1024 * 1024;
 
-/// Room for all headers of a response, including those of the middleware, so that their map does not have to grow.
+/// Capacity for all response headers, including those of the middleware, so that their map does not have to grow.
 const RESPONSE_HEADERS: usize = 12;
 
 /// The errors of a read from the leader.
@@ -239,7 +239,7 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, json_line(body))
 }
 
-/// A successful response that holds its share of memory until it was sent.
+/// A successful response that holds its share of memory until it is sent.
 fn large_json<T: Serialize>(memory: Share, body: &T) -> Response {
     json_bytes(StatusCode::OK, memory.until_sent(json_line(body)))
 }

@@ -157,9 +157,9 @@ pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, ApiFailure> {
     }
 }
 
-/// About the size of an order with a long key in JSON.
+/// The approximate size of an order with a long key in JSON.
 pub(super) const ORDER_BYTES: usize = 512;
-/// About the size of a basket's line, or of a position, with a long name in JSON.
+/// The approximate size of a basket's line, or of a position, with a long name in JSON.
 pub(super) const LINE_BYTES: usize = 144;
 pub(super) const BASKET_BYTES_MAX: usize = BASKET_LINES_MAX * LINE_BYTES;
 
@@ -214,7 +214,7 @@ pub(super) async fn page(reader: Reader<'_>, query: PageQuery) -> Result<Respons
     Ok(reader.add_cluster_header(response))
 }
 
-/// Finds one page of orders. A page that is filtered or begins with the newest order comes from the leader's order
+/// Finds one page of orders. A page that is filtered or starts with the newest order comes from the leader's order
 /// index, if that is usable. Any other page is scanned.
 async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
     let is_filtered = wanted.name.is_some() || wanted.account != AccountFilter::Any;

@@ -15,10 +15,10 @@ use metrics::Counter;
 
 use crate::metrics::{FAILURES, RESPONSES};
 
-/// Paths that continue with a key or a name. A slash at their end is kept, because it may be part of that key or name.
+/// Paths that continue with a key or a name. A trailing slash is kept, because it may be part of that key or name.
 const FREE_PATHS: [&str; 2] = ["/orders/by-key/", "/stocks/"];
 
-/// What the public listener does for every request: it corrects the path, checks the token, and counts the response.
+/// What the public listener does for every request: it normalizes the path, checks the token, and counts the response.
 pub(super) struct Policy {
     auth: Auth,
     /// One counter per status class, from 2xx to 5xx.
@@ -33,7 +33,7 @@ impl Policy {
 }
 
 impl PublicPolicy for Policy {
-    /// Makes `/orders/` mean `/orders`. A redirect would not do, because many clients follow it with a `GET`.
+    /// Makes `/orders/` mean `/orders`. A redirect would not work, because many clients follow it with a `GET`.
     fn normalize(&self, request: &mut Request) {
         let Some(path) = request.uri().path().strip_suffix('/').filter(|path| !path.is_empty()) else { return };
         // The files of Swagger UI have relative paths, which need the slash.
@@ -73,7 +73,7 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
         (_, "/admin/stocks") => Some(Permission::Manage),
-        // An administrator needs no scope `trade` to change or end a hold or to return an order.
+        // An administrator does not need the `trade` scope to change or end a hold or to return an order.
         (_, path)
             if ["/confirm", "/cancel", "/change", "/returns"].iter().any(|end| path.ends_with(end))
                 && auth.check(request.headers(), Permission::Admin).is_ok() =>

@@ -73,7 +73,7 @@ pub(crate) async fn readyz(
     let LeaderView { leader, ready, .. } = loop {
         match app.gateway.leader().await {
             Ok(view) => break view,
-            // A frontend that has been ready before keeps trying for a moment, because the leader may only be busy.
+            // A frontend that has been ready before retries briefly, because the leader may only be busy.
             Err(_) if app.was_ready.load(Ordering::Relaxed) && started.elapsed() < LEADER_PATIENCE => {}
             Err(error) => return Err(error.into()),
         }
@@ -108,8 +108,8 @@ async fn check_not_cut_off(app: &App, id: &RequestId) -> Result<(), ApiFailure> 
     let directory = replicas.directory();
     // The catalog is ready only under a lease from a working leader.
     let others_have_leader = catalog.is_ok() || !directory.unreachable_leader().is_empty();
-    // Silent replicas may be dead, or may be trading on the other side of a partition. If the catalog hears another
-    // frontend and no leader, this host is at least not cut off alone.
+    // Unresponsive replicas may be dead, or may be trading on the other side of a partition. If the catalog hears
+    // another frontend and no leader, at least this host is not the only one cut off.
     let is_outage = !others_have_leader && (directory.rules_out_a_leader() || frontends > 1);
     if is_outage || directory.leader().is_some() { Ok(()) } else { Err(directory.why_no_leader().into()) }
 }

@@ -87,7 +87,7 @@ pub(super) async fn one(
 ) -> Result<Response, ApiFailure> {
     let mut name = path_stock(path)?;
     let consistency = query.read()?;
-    // A slash at the end of the path is ignored, unless a stock has it in its name.
+    // A trailing slash is ignored unless it is part of a stock's name.
     if request.uri().path().ends_with('/')
         && look_up(&app, name, consistency).await.is_err_and(|error| error.kind == ErrorKind::StockNotFound)
     {
@@ -136,7 +136,7 @@ pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency
 pub(crate) fn stock_response(found: &LookupResult, headers: &HeaderMap, body: impl Into<Body>) -> Response {
     let has_version =
         headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.response.etag));
-    // Respond with 304 only if the tag names a cluster. A version alone could have meant another value before a
+    // Respond with 304 only if the tag identifies a cluster. A version alone could have meant another value before a
     // restore.
     let mut response = if has_version && found.response.cluster.is_some() {
         let mut not_modified = Response::new(Body::empty());

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::metrics::FAILURES;
 
-/// Executes one trade, and responds with what `render` makes of its order or its rejection. `legacy_side` is a legacy
+/// Executes one trade, and responds with its order or rejection, formatted by `render`. `legacy_side` is a legacy
 /// client's own spelling of the side, such as `Buy`, which is stored with the order.
 ///
 /// # Errors
@@ -59,7 +59,7 @@ pub(super) async fn execute(
             let record = Order::of_trade(&trade, trade.key.normalized(), number, stock_version, price, time);
             Ok(new_order_view(head, &ReadOrder { record, returned: 0 }))
         }
-        // The request is a retry of an accepted trade. Its stored outcome lacks the price and the time, so we read the
+        // The request is a retry of an accepted trade. Its stored outcome omits the price and the time, so we read the
         // order from the leader.
         (_, Ok(receipt)) => read_order(app, head, receipt.transaction_number).await,
     };
@@ -72,7 +72,7 @@ fn new_order_view(head: &WriteHead, order: &ReadOrder) -> OrderView {
     OrderView { transaction_number: Some(order.number), ..OrderView::seen_by(order, head.sender.scope()) }
 }
 
-/// Reads the order that an accepted write has created. It is found by the write's key, because after a restore its
+/// Reads the order that an accepted write created. It is found by the write's key, because after a restore its
 /// number could belong to another order. If the read fails, the error has an unknown outcome, so that the client
 /// retries.
 async fn read_order(app: &App, head: &WriteHead, number: u64) -> Result<OrderView, ApiError> {

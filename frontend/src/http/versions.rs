@@ -40,8 +40,8 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
     result
 }
 
-/// Makes sure that the leader rejects trades whose required stock version may come from another cluster. `named` is the
-/// cluster that the client named. If it named none, its versions count only in a cluster that was never restored.
+/// Ensures that the leader rejects trades whose required stock version may come from another cluster. `named` is the
+/// cluster that the client specified. Without one, its versions are valid only in a cluster that was never restored.
 pub(super) async fn void_foreign_versions(
     gateway: &Gateway,
     trades: &mut [Trade],
@@ -70,10 +70,10 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Fails if a return refers to an order number of another cluster. `named` is the cluster that the client has named;
+/// Fails if a return refers to an order number of another cluster. `named` is the cluster that the client specified;
 /// `None` means the current one.
 pub(super) async fn check_return(gateway: &Gateway, request: &Return, named: Option<Arc<str>>) -> Result<(), ApiError> {
-    // If the backup contains the key, the request goes on: the leader only replays the first result.
+    // If the backup contains the key, the request proceeds: the leader only replays the first result.
     if let Some(named) = named
         && named != gateway.find_cluster().await?
         && gateway.query(OutcomeByKey(request.key.clone())).await?.is_none()

@@ -69,7 +69,7 @@ pub(super) async fn decide_all(app: &App, operations: Vec<Operation>) -> Result<
     Ok(decisions)
 }
 
-/// What the headers of a write say.
+/// The parsed headers of a write.
 #[derive(Clone)]
 pub(super) struct WriteHead {
     /// The idempotency key as the client sees it, without the name of its token.
@@ -116,7 +116,7 @@ impl WriteHead {
 
     /// Adds the outcome to the error of a write that has no result. With the client's own key, the outcome is always
     /// unknown, because an earlier attempt may have succeeded. If the key was generated and the outcome is unknown, the
-    /// message names the key, so that the client can retry.
+    /// message includes the key, so that the client can retry.
     pub(super) fn undecided(&self, error: ApiError) -> ApiError {
         let mut error = error.undecided(Attempt::retry_if(!self.is_generated));
         if self.is_generated && error.outcome == Some(CommitStatus::Unknown) {
@@ -141,10 +141,10 @@ impl WriteHead {
         }
     }
 
-    /// Marks the response to a retry, and names the cluster of its order numbers.
+    /// Marks the response to a retry, and identifies the cluster of its order numbers.
     pub(super) fn add_result_headers(&self, app: &App, mut response: Response, is_replay: bool) -> Response {
-        // A replay with a generated key was caused by this frontend's own retry. The client has sent the request only
-        // once, so it is not told of a replay.
+        // A replay with a generated key was caused by this frontend's own retry. The client sent the request only once,
+        // so no replay is reported.
         if is_replay && !self.is_generated {
             response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
@@ -180,7 +180,7 @@ pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
     error.with_outcome(CommitStatus::Unknown)
 }
 
-/// Returns how large the body of a request can be: its `Content-Length`, or `bytes_max` if that is missing or larger.
+/// Returns an upper bound on the request body size: its `Content-Length`, or `bytes_max` if that is missing or larger.
 /// Reserve this much memory before reading the body, so that a waiting request costs nothing.
 pub(super) fn announced_bytes(request: &Request, bytes_max: usize) -> usize {
     let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
@@ -195,8 +195,8 @@ pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: 
     if bytes.len() > INLINE_BODY_BYTES_MAX { offload(move || parse_object(&bytes)).await } else { parse_object(&bytes) }
 }
 
-/// Reads a body that can be left out. An empty one can have any media type, because `curl -d ''` and some
-/// libraries call it a form.
+/// Reads an optional body. An empty one can have any media type, because `curl -d ''` and some
+/// libraries label it as a form.
 pub(super) async fn read_optional<T: DeserializeOwned + Default, const MAX: usize>(
     request: Request,
 ) -> Result<T, ApiFailure> {

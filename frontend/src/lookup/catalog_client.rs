@@ -28,7 +28,7 @@ use tokio::{
 
 use crate::lookup::{cache::StockResponse, routing::Routing};
 
-/// The longest wait for the next part of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
+/// The timeout for the next chunk of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// The timeout of the catalog readiness check. It is enough for the three round trips of a request on a new connection
 /// with TLS.
@@ -36,7 +36,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many lookups may wait to be sent to the catalog. Further lookups go to the leader.
 const QUEUED_FETCHES_MAX: usize = 32_768;
 /// The maximum number of concurrent HTTP requests to the catalog. Each needs a connection, and without a limit, lists
-/// could take all connections that the catalog accepts.
+/// could exhaust the catalog's connection limit.
 const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 /// How fresh the result of a lookup must be.

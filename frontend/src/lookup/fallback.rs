@@ -79,7 +79,7 @@ impl Lookups {
         let is_overdue = || self.clock.now().since(started) >= LIST_PATIENCE;
         let check_every = self.catalog.routing().patience;
         // This future completes when the second source should be asked too. A long list is slow even on a healthy
-        // catalog, so we keep waiting for the catalog until it falls silent or `LIST_PATIENCE` has passed.
+        // catalog, so we keep waiting for the catalog until it stops responding or `LIST_PATIENCE` has passed.
         let patience = async {
             sleep(check_every).await;
             while first == Source::Catalog && !is_overdue() && !self.catalog.routing().is_silent(self.clock.now()) {

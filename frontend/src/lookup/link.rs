@@ -1,4 +1,4 @@
-//! Keeps the link to the catalog. It carries the cache's lease, its invalidations and its misses.
+//! Maintains the link to the catalog. It carries the cache's lease, its invalidations and its misses.
 //!
 //! Only this task adds to the cache, and it handles the catalog's messages in the order in which they were sent. So a
 //! slow response can never put an old quantity back after its invalidation (rule R7 in `docs/internals/leases.md`).
@@ -55,10 +55,10 @@ pub(crate) struct LinkTask {
 }
 
 impl LinkTask {
-    /// Keeps a link to the catalog open until `shutdown`, and then gives up the lease. Whenever a link closes, the
+    /// Keeps a link to the catalog open until `shutdown`, and then releases the lease. Whenever a link closes, the
     /// cache is emptied.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        // This random number lets the catalog tell this run of the frontend from an earlier one.
+        // This random number lets the catalog distinguish this run of the frontend from an earlier one.
         let incarnation = rand::random();
         loop {
             let cluster = self.replicas.cluster();
@@ -164,8 +164,8 @@ impl LinkTask {
         }
     }
 
-    /// Tells the catalog that this frontend stops. The cache must already be empty, because after this message the
-    /// catalog no longer waits for it to drop a stock.
+    /// Notifies the catalog that this frontend is shutting down. The cache must already be empty, because after this
+    /// message the catalog no longer waits for it to drop a stock.
     async fn leave(self, link: CatalogLink) {
         drop(self.queue);
         link.send(&FrontendToCatalog::Leave, None);
@@ -181,7 +181,7 @@ fn invalidate(lookups: &Lookups, stocks: &InvalidatedStocks) -> FrontendToCatalo
     FrontendToCatalog::Acknowledge { prefetch: lookups.change(|cache, _| cache.invalidate(stocks)) }
 }
 
-/// Stores the catalog's response in the cache, and passes it to the lookup that waits for it.
+/// Stores the catalog's response in the cache, and passes it to the waiting lookup.
 fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Stock>>, cluster: &Arc<str>) {
     let response = reading.value.map(|stock| Arc::new(StockResponse::new(&stock, Some(Arc::clone(cluster)))));
     match &response {
@@ -362,7 +362,7 @@ mod tests {
         let later = |index, serving| {
             CatalogToFrontend::Awaited(vec![(Wait { entry: entry(index), name }, reading(index, serving))])
         };
-        // The last wait ends with a refusal, whose value must not pass for a current one.
+        // The last wait ends with a refusal, whose value must not be treated as a current one.
         for (index, message) in (1..).zip([first, later(2, Serving::Yes), later(3, Serving::Behind)]) {
             catalog.0.send(&message, None);
             for (response, _) in responses.iter_mut().filter(|(_, expected)| *expected == index) {

@@ -2,9 +2,9 @@
 //!
 //! Most requests are lookups, so they should be served from memory. But they must be linearizable: once a trade is
 //! acknowledged, no lookup may return the quantity from before it. Invalidations alone cannot guarantee that, because
-//! they can get lost. So the cache is used only under a *lease*: a permission from the catalog that lasts a short time
-//! and is renewed constantly. A trade is acknowledged only when every cache that may have the stock has dropped it or
-//! has lost its lease (`docs/internals/leases.md`).
+//! they can get lost. So the cache is used only under a *lease*: a short-lived permission from the catalog that is
+//! renewed continually. A trade is acknowledged only when every cache that may have the stock has dropped it or has
+//! lost its lease (`docs/internals/leases.md`).
 //!
 //! # The parts
 //!
@@ -189,7 +189,7 @@ impl Lookups {
     fn change<R>(&self, act: impl FnOnce(&mut Cache, MonotonicTime) -> R) -> R {
         let mut cache = self.cache.lock();
         // A panic in `act` aborts the process. Otherwise a half-finished invalidation could leave old values in the
-        // cache, which it would go on returning under a valid lease.
+        // cache, which it would keep returning under a valid lease.
         let _guard = AbortOnPanic;
         let before = cache.counts();
         let result = act(&mut cache, self.clock.now());

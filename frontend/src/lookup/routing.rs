@@ -49,9 +49,9 @@ pub(crate) struct Routing {
     /// How long a lookup waits for its first source before it asks the other one too. The default is [`PATIENCE`].
     pub(crate) patience: Duration,
     connection: Connection,
-    /// When the renewals without a response were sent, oldest first.
+    /// When the outstanding renewals were sent, oldest first.
     unanswered: VecDeque<MonotonicTime>,
-    /// How long the catalog took for the last two renewals of the lease. Renewals wait in the same queues as lookups,
+    /// The latency of the last two lease renewals. Renewals wait in the same queues as lookups,
     /// so they show how long a lookup would take.
     catalog_times: [Duration; 2],
     /// How long the last lookup at the leader took, and until when that measurement is used.
@@ -71,7 +71,7 @@ impl Routing {
         }
     }
 
-    /// Records that a request to renew the lease was sent to the catalog.
+    /// Records that a lease renewal request was sent to the catalog.
     pub(crate) fn asked(&mut self, now: MonotonicTime) {
         if self.unanswered.len() < UNANSWERED_MAX {
             self.unanswered.push_back(now);
@@ -107,14 +107,14 @@ impl Routing {
         self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > self.patience)
     }
 
-    /// Records how long a lookup at the leader has taken.
+    /// Records the latency of a lookup at the leader.
     pub(crate) fn leader_took(&mut self, took: Duration, now: MonotonicTime) {
         self.leader_time = (took, now.plus(MEASURE_LEADER_EVERY));
     }
 
-    /// Chooses the source that a lookup asks first. That is the leader if the catalog is silent, or lacks the current
-    /// values that the lookup needs. A lookup that only wants the fastest response also goes to the leader if the
-    /// catalog is slow and takes more than twice as long.
+    /// Chooses the source that a lookup asks first. That is the leader if the catalog is unresponsive, or lacks the
+    /// current values that the lookup needs. A lookup that only wants the fastest response also goes to the leader if
+    /// the catalog is slow and takes more than twice as long.
     pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {
         if self.is_silent(now) || (self.is_outdated() && need != Need::Any) {
             return Source::Leader;
@@ -126,8 +126,9 @@ impl Routing {
         }
         let (leader_time, valid_until) = self.leader_time;
         if now >= valid_until {
-            // The leader's time is outdated, so this lookup goes there to measure it. Until it returns, we record the
-            // catalog's time in its place. That keeps other lookups away from a leader that may be even slower.
+            // The leader's latency sample is stale, so this lookup goes there to measure it. Until it returns, we
+            // record the catalog's latency instead. That keeps other lookups away from a leader that may be even
+            // slower.
             self.leader_took(catalog_time, now);
             return Source::Leader;
         }

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Streams, ring::Ring};
 
-/// Shortest pause between two reads, unless the first one returned a full page.
+/// Minimum delay between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// The longest pause between two reads. A trade through this frontend ends the pause early ([`Streams::wake`]). A trade
 /// through another frontend does so only if it invalidates this frontend's cache, and is otherwise found after the
@@ -60,7 +60,8 @@ impl Streams {
         loop {
             let asked_at = Instant::now();
             match self.events(last).await {
-                // The leader has fewer events than we have read, or its event `last` has another time than ours.
+                // The leader has fewer events than we have read, or its event `last` has a different timestamp from
+                // ours.
                 Ok(found) if found.end.events < last || found.previous_time != last_time => return,
                 Ok(FoundEvents { events, next, .. }) => {
                     let has_news = !events.is_empty();
@@ -88,7 +89,7 @@ impl Streams {
                     pause = PAUSE_MAX;
                 }
             }
-            // Always sleep for a short time that no wakeup can end. Every trade wakes the poller, and each one would
+            // Always sleep briefly, ignoring wakeups. Every trade wakes the poller, and each one would
             // otherwise cost a read that the leader must confirm with a quorum.
             sleep(PAUSE_MIN).await;
             let _ = timeout(pause, self.wakeup.notified()).await;

@@ -103,7 +103,7 @@ pub(super) struct Ring {
     weight: usize,
     /// The time of the last read after which the buffer had all events of the leader.
     pub(super) current_at: Option<Instant>,
-    /// How often the poller has found that the replicas were rolled back, and has begun a new buffer.
+    /// How often the poller has found that the replicas were rolled back, and has started a new buffer.
     pub(super) rollbacks: u64,
 }
 
@@ -118,7 +118,7 @@ impl Ring {
         view.cursor(self.events.back().map_or(self.start, |newest| newest.event.progress()))
     }
 
-    /// Appends the next events. The oldest ones make room for them.
+    /// Appends the next events. The oldest ones are evicted as needed.
     pub(super) fn extend(&mut self, events: Vec<Event>) {
         for event in events {
             assert_eq!(event.number(), self.last(View::Events) + 1, "events have no gaps");
@@ -198,7 +198,7 @@ pub(super) fn chunk_of(
     chunk(last, cluster.as_ref(), &events, filter)
 }
 
-/// Builds the `start` event, with which a stream starts. It gives the client a cursor, so that a client that reconnects
+/// Builds the `start` event, which opens a stream. It gives the client a cursor, so that a client that reconnects
 /// before the first order misses nothing.
 ///
 /// The event has data, because some libraries forget the id of an event without data. It omits the optional space after

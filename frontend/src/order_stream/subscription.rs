@@ -45,7 +45,7 @@ pub(crate) struct Subscription {
     after: u64,
     /// The event `start` or `reset`, until it is sent.
     first: Option<Chunk>,
-    /// The [`Ring::rollbacks`] that the client was told of.
+    /// The [`Ring::rollbacks`] that the client was notified of.
     rollbacks: u64,
     may_read: MayRead,
     filter: Filter,
@@ -56,7 +56,7 @@ pub(crate) struct Subscription {
 pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
-    /// Creates a subscription that begins with the chunk `first`, and wakes the poller. `slot` is its place among the
+    /// Creates a subscription that starts with the chunk `first`, and wakes the poller. `slot` is its place among the
     /// open streams.
     pub(super) fn new(streams: Arc<Streams>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
@@ -79,13 +79,13 @@ impl Subscription {
         let cursor = self.after;
         while began.elapsed() < UNCONFIRMED_MAX {
             // Charge the reads to the stream's client explicitly. The body is sent after the handler has returned, so
-            // the task no longer knows that client by itself.
+            // the task no longer has the client's context.
             let client = self.slot.client().clone();
             let chunk = shutdown.run_until_cancelled(timeout(keep_alive_every, client.scope(self.chunk()))).await?;
             if !(self.may_read)() {
                 return None;
             }
-            // `Err` means that no chunk has come within the keep-alive interval.
+            // `Err` means that no chunk arrived within the keep-alive interval.
             if let Ok(chunk) = chunk {
                 let Chunk { bytes, last, count } = chunk?;
                 self.after = last;
@@ -93,7 +93,7 @@ impl Subscription {
                 return Some(bytes);
             }
             // A keep-alive comment tells the client that nothing has happened, so we send it only if the leader has
-            // confirmed that. Either the filter has left out all new events, or the leader has had none.
+            // confirmed that. Either the filter excluded all new events, or there were none.
             if self.after > cursor || self.was_current_after(began) {
                 return Some(KEEP_ALIVE);
             }
@@ -134,11 +134,11 @@ impl Subscription {
                 }
             };
             match chunk {
-                // The filter has removed every event of this chunk. Advance the cursor and keep waiting, so that the
+                // The filter removed every event of this chunk. Advance the cursor and keep waiting, so that the
                 // timeout in `next` can still fire and send a keep-alive comment.
                 Some(chunk) if chunk.bytes.is_empty() => self.after = chunk.last,
                 Some(chunk) => return Some(chunk),
-                // The read from the leader has failed, so try again after a pause.
+                // The read from the leader failed, so back off and retry.
                 None => sleep(RETRY_PAUSE).await,
             }
         }
@@ -192,7 +192,7 @@ impl Subscription {
     }
 }
 
-/// Returns the event with which a stream starts. `end` is the number of the leader's newest order or event. The result
+/// Returns a stream's first event. `end` is the number of the leader's newest order or event. The result
 /// is `start`, unless the client's cursor may come from another cluster or lies beyond `end`. Then it is `reset`, and
 /// the client gets everything from the beginning.
 pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
@@ -207,7 +207,7 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
         // to it, so we reset the stream.
         format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
     } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
-        // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
+        // The client can hold orders that the restore lost, and whose numbers were reused (ADR 0016).
         format!("cursor {after} names no cluster, and this one was restored from a backup")
     } else {
         return start(&ClusterNumber { number: after, cluster });

@@ -17,7 +17,7 @@
 //! Two of three machines are destroyed. The third has a state at index 40, and a log that ends at 42. `bazaar recover`
 //! copies that state, applies entries 41 and 42, and writes a data directory for each replica of a new cluster, whose
 //! log continues at 43. It also reports that the result may be incomplete: the two lost replicas were a quorum, and
-//! could have committed an entry 43 by themselves.
+//! could have committed an entry 43 without the third.
 //!
 //! # Invariants
 //!

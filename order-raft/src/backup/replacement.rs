@@ -1,7 +1,7 @@
-//! Fetches the state of another replica, to replace a corrupt one.
+//! Fetches another replica's state, to replace a corrupt one.
 //!
 //! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same
-//! cluster is correct, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
+//! cluster is correct, however old. It only has to reach the start of this replica's log, which supplies the rest.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// The route of the admin listener. It takes a [`StateRequest`], and responds with a backup.
+/// The admin route. It takes a [`StateRequest`], and responds with a backup.
 pub(crate) const STATE_PATH: &str = "/admin/state";
 
 /// The directory in which a replacement is built, until it is complete and verified.
@@ -43,12 +43,12 @@ const DRAFT_DIRECTORY: &str = "replacement.partial";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for another replica to start sending. It is long, because that replica first reads its whole state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// After a replica has refused, it is asked again after this pause, as long as some other replica has not responded.
+/// The delay before retrying a replica that refused, while another replica has yet to respond.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNKS_WAITING_MAX: usize = 16;
 
-/// A corrupt replica's request for the state of another one, with the conditions that this state must meet.
+/// A corrupt replica's request for another replica's state, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateRequest {
     pub(crate) cluster_id: String,
@@ -59,10 +59,10 @@ pub(crate) struct StateRequest {
 }
 
 /// Fetches an intact state from another replica into the data directory of replica `id`, where [`install`] finds it.
-/// Does nothing if an earlier attempt has left a suitable one there.
+/// Does nothing if an earlier attempt left a suitable one there.
 ///
 /// # Errors
-/// If no other replica has given one. The message has the reason of each.
+/// If no other replica provided one. The message lists each replica's reason.
 pub(crate) async fn obtain(
     data: &Path,
     id: ReplicaId,
@@ -72,7 +72,7 @@ pub(crate) async fn obtain(
 ) -> Result<()> {
     let directory = data.join(REPLACEMENT_DIRECTORY);
     let through = request.through;
-    // Whether an earlier attempt has left a replacement that includes the log index `through`.
+    // Whether an earlier attempt left a replacement that includes the log index `through`.
     let reaches = move || {
         let position = if directory.exists() { StateDb::position_in(&directory).ok() } else { None };
         position.and_then(|position| position.last_applied).is_some_and(|last| last.index >= through)
@@ -81,8 +81,8 @@ pub(crate) async fn obtain(
     if has_one {
         return Ok(());
     }
-    // Ask all other replicas at once. A replica whose disk hangs looks like one with a large state, and must not hold
-    // up the others.
+    // Ask all other replicas concurrently. A replica whose disk hangs looks like one with a large state, and must not
+    // hold up the others.
     let ask = async |replica: &ReplicaConfig, pause| {
         sleep(pause).await;
         (replica.id, request_state(&caller.url(&replica.admin, ""), caller, request).await)
@@ -99,11 +99,10 @@ pub(crate) async fn obtain(
         };
         refusals.insert(from, format!("replica {from}: {error:#}"));
         if has_sent {
-            // The download has failed. Nobody has read the other replicas' responses meanwhile, so they may have given
-            // up. Ask them again.
+            // The download failed. The other responses went unread meanwhile and may have timed out, so retry them.
             asked = others.values().filter(|it| it.id != from).map(|replica| ask(replica, ASK_AGAIN_AFTER)).collect();
         }
-        // Ask this replica again too. After a failed download it waits twice as long, so that the others go first.
+        // Retry this replica too. After a failed download it backs off twice as long, so that the others go first.
         asked.push(ask(others[&from], ASK_AGAIN_AFTER * (1 + u32::from(has_sent))));
     }
     discard(data).await?;
@@ -144,7 +143,7 @@ pub(crate) async fn discard(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Moves the replacement into place as the replica's state. The corrupt state must have been set aside before. Blocks.
+/// Moves the replacement into place as the replica's state. The corrupt state must already be set aside. Blocks.
 pub(crate) fn install(data: &Path) -> Result<()> {
     let generations = Generations::open(data)?;
     generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_DIRECTORY))?)
@@ -152,7 +151,7 @@ pub(crate) fn install(data: &Path) -> Result<()> {
 
 /// Asks the replica at the URL `server` for its state. Returns the response, whose body has not been read yet.
 async fn request_state(server: &str, caller: &Caller, request: &StateRequest) -> Result<reqwest::Response> {
-    // A replica that hangs must not take the whole time that a large state may need.
+    // A hung replica must not get the long timeout that a large state needs.
     caller.get_json::<IgnoredAny>(&format!("{server}/health"), HEALTH_TIMEOUT).await?;
     let url = format!("{server}{STATE_PATH}");
     Ok(timeout(RESPONSE_TIMEOUT, caller.post_for_stream(&url, request)).await.context("timeout")??)
@@ -179,8 +178,8 @@ async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRe
     received.and(unpacked)
 }
 
-/// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the replacement.
-/// Blocks.
+/// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the
+/// replacement. Blocks.
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
@@ -203,7 +202,8 @@ fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
 /// orders, and then the corrupt files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
-    // If the corruption makes even this replica's totals unreadable, there is nothing to compare with. Accept the draft.
+    // If the corruption makes even this replica's totals unreadable, there is nothing to compare with. Accept the
+    // draft.
     let Ok(own) = own() else { return Ok(()) };
     // If the fetched state has fewer orders, it cannot be compared here. It is checked against the log later.
     let theirs = StateDb::open_read_only(&draft.path)?.digest_at(own.orders)?;
@@ -211,15 +211,15 @@ fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lets a blocking thread read the body of an HTTP response, whose chunks an async task passes through a channel.
+/// Lets a blocking thread read an HTTP response body, whose chunks an async task passes through a channel.
 struct BodyReader {
     receiver: mpsc::Receiver<Bytes>,
-    /// The part of the current chunk that has not been read yet.
+    /// The unread part of the current chunk.
     rest: Bytes,
 }
 
 impl Read for BodyReader {
-    /// Blocks until bytes of the body are available. Returns 0, the end of the body, once the channel has closed.
+    /// Blocks until data is available. Returns 0 (EOF) once the channel has closed.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };

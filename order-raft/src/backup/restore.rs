@@ -44,7 +44,7 @@ const DRAFT_DIRECTORY: &str = "restore.partial";
 
 /// Restores a backup: creates the directory `data` with one data directory for each replica in `config`. Together they
 /// form a new cluster. `data` must be missing or empty; if this fails, it is unchanged. The path `-` reads the backup
-/// from standard input. Blocks.
+/// from stdin. Blocks.
 pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Restored> {
     let shown = backup.display();
     let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
@@ -59,7 +59,7 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
     draft.create_cluster(verified.manifest.cluster_id, config)
 }
 
-/// The digest over the orders 1 to `number` in a restored replica's data directory. Changes no file.
+/// The digest over the orders 1 to `number` in a restored replica's data directory. Modifies no files.
 pub fn digest_at(data: &Path, number: u64) -> Result<String> {
     let db = StateDb::open_read_only(&current_generation(&data.join("state"))?)?;
     Ok(db.digest_at(number)?.with_context(|| format!("{} has no order {number}", data.display()))?.to_string())
@@ -120,7 +120,7 @@ fn make_replica(
     let data = DataDir::open(&root.join(replica_directory(replica)), DATA_KIND, DATA_FORMAT)?;
     bootstrap_from(data.path(), state)?;
     let owner = LogOwner { cluster_id: cluster_id.to_owned(), id: RaftId::initial(replica) };
-    // The callback for fatal faults can be empty, because the calls below also return each failure as an error.
+    // The fatal fault callback can be a no-op, because the calls below also return each failure as an error.
     let mut log = LogStore::open(&data.path().join(LOG_DIRECTORY), |_fault| {})?;
     block_on(log.continue_after(last_applied, owner.id)).context("cannot write its Raft log")?;
     block_on(log.claim(&owner)).context("cannot write its Raft log")?;
@@ -172,22 +172,23 @@ impl DraftDir {
         SnapshotDir { path: self.path.join("unpacked") }
     }
 
-    /// Checks that the disk has room for a state of this size, and for a copy for each replica.
+    /// Checks that the disk has space for a state of this size, and for a copy for each replica.
     pub(super) fn require_room(&self, state_bytes: u64, config: &ClusterConfig) -> Result<()> {
         require_room(&self.data, state_bytes.saturating_mul(config.replicas.len() as u64 + 1))
             .with_context(|| format!("cannot write the new cluster to {}", self.data.display()))
     }
 
     /// Creates a data directory for each replica of `config`, with a copy of [`Self::state`] and a new cluster id, and
-    /// moves them into place. `from_cluster_id` names the old cluster in the result.
+    /// moves them into place. `from_cluster_id` identifies the old cluster in the result.
     pub(super) fn create_cluster(self, from_cluster_id: String, config: &ClusterConfig) -> Result<Restored> {
         let state = self.state();
         let db = StateDb::open(&state.path, Faults::new(None))?;
         let last = db.position()?.last_applied.context("the state has no log position")?;
-        // Loading also checks that this binary supports the version of the data.
+        // Loading also checks that this binary supports the data version.
         let AppliedState { totals, last_basket, .. } = db.load()?;
-        // Clients may still have the ids of baskets that were made after the backup, and must not confirm a stranger's basket
-        // with them. The time is beyond the ids of every earlier cluster, also of one from this same backup.
+        // Clients may still have the ids of baskets created after the backup, and must not confirm someone else's
+        // basket with them. The time is beyond the ids of every earlier cluster, including one restored from the same
+        // backup.
         let last_basket = last_basket.max(Timestamp::of(SystemTime::now()).millis() * BASKETS_PER_MS_MAX);
         db.bootstrap_at(
             &LastApplied { last_applied: Some(last), membership: initial_membership(config, last) },
@@ -217,7 +218,8 @@ impl DraftDir {
         Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders: totals.orders, digest })
     }
 
-    /// Makes the draft durable, and then moves the files and directories `names` into the target directory, in that order.
+    /// Makes the draft durable, and then moves the files and directories `names` into the target directory, in that
+    /// order.
     fn finish(self, names: &[String]) -> Result<()> {
         sync_all(&self.path).with_context(|| format!("cannot sync {}", self.path.display()))?;
         for (moved, name) in names.iter().enumerate() {
@@ -239,7 +241,7 @@ impl DraftDir {
 }
 
 impl Drop for DraftDir {
-    /// Deletes what is left in the draft directory. After a failure, also deletes the target if `begin` has created it.
+    /// Deletes what is left in the draft directory. After a failure, also deletes the target if `begin` created it.
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(directory = %self.path.display(), %error, "cannot delete an unfinished restore");

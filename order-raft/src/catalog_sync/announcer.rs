@@ -18,7 +18,7 @@ use bazaar_shop::{
 };
 
 /// The maximum number of entries that are announced but not exposed. Further entries wait for their publication, so
-/// trades cannot run away from a catalog that is slow to store them.
+/// trades cannot outrun a catalog that is slow to store them.
 pub const ANNOUNCEMENTS_MAX: usize = 32;
 /// Entries are announced only while a commit takes at most this many round trips to the catalog.
 const COMMIT_ROUND_TRIPS_MAX: u32 = 4;
@@ -32,15 +32,15 @@ struct Sent {
 
 /// The announcements that a leader has sent in one term, over one link to the catalog.
 ///
-/// Drop it when the term or the link ends. A catalog that has restarted has forgotten what it confirmed, and would show
-/// the old values under its next lease.
+/// Drop it when the term or the link ends. A catalog that restarted has forgotten what it confirmed, and would show the
+/// old values under its next lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Announcer {
     sent: VecDeque<Sent>,
 }
 
 impl Announcer {
-    /// Records an announcement, and returns whether to send it. Entries must come in log order. `exposed` is the log
+    /// Records an announcement and returns whether to send it. Entries must come in log order. `exposed` is the log
     /// index that the catalog has reported as exposed.
     pub fn add(&mut self, announcement: &Announcement, exposed: u64) -> bool {
         self.sent.retain(|sent| sent.announcement.entry.index > exposed);
@@ -53,15 +53,15 @@ impl Announcer {
 
     /// Records that the catalog has confirmed `announcement`.
     pub fn confirmed(&mut self, announcement: &Announcement) {
-        // The stocks must match too. An earlier announcer may have made another guess about the same entry, over an
-        // earlier link. The catalog keeps that first guess, and has not invalidated the stocks that it lacks.
+        // The stocks must match too. An earlier announcer may have made a different guess about the same entry, over an
+        // earlier link. The catalog keeps that first guess, and has not invalidated the stocks missing from it.
         if let Some(sent) = self.sent.iter_mut().find(|sent| sent.announcement == *announcement) {
             sent.is_confirmed = true;
         }
     }
 
     /// The highest log index up to which every entry is `exposed` or *covered*. An entry is covered if it is `applied`,
-    /// and its announcement is confirmed and `is_complete`: it names all the stocks that the entry has changed.
+    /// and its announcement is confirmed and `is_complete`: it lists every stock that the entry changed.
     ///
     /// Even an entry that changes nothing needs an announcement, because a list of stocks shows its log index.
     pub fn covered_through(&self, exposed: u64, applied: u64, is_complete: impl Fn(&Announcement) -> bool) -> u64 {
@@ -77,14 +77,14 @@ impl Announcer {
 }
 
 /// Whether announcing saves more time than it costs. It saves a trade up to two round trips, but lookups of its stock
-/// wait for the rest of the commit. So it does not pay if the catalog is near, or if the disks are slow.
+/// wait for the rest of the commit. So it does not pay off if the catalog is near, or if the disks are slow.
 pub fn is_worthwhile(catalog_round_trip: Duration, commit_time: Duration) -> bool {
     commit_time <= catalog_round_trip * COMMIT_ROUND_TRIPS_MAX
 }
 
 /// Guesses which stocks `operations` will change, sorted by name. `stock` looks a stock up in the applied state.
 ///
-/// Operations that this state rejects are left out, so that a sold-out stock stays cached while buyers keep trying.
+/// Operations that this state rejects are omitted, so that a sold-out stock stays cached while buyers keep trying.
 pub fn expected_changes(operations: &[Operation], stock: impl Fn(&StockName) -> Option<Stock>) -> Vec<StockName> {
     let is_accepted = |line: &Line, has_account: bool| {
         // Positions are on disk, so assume that an account is allowed to trade.

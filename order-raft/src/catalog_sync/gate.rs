@@ -25,14 +25,14 @@ pub struct Gate {
     release: Mutex<Release>,
     state: Arc<ReplicatedState>,
     clock: Clock,
-    /// The term in which this replica leads; `None` if it does not lead.
+    /// The term in which this replica leads; `None` if it is not the leader.
     term: watch::Sender<Option<u64>>,
-    /// Wakes the waiting tasks when the term changes, and whenever more entries may have been released.
+    /// Wakes waiting tasks when the term changes, and whenever more entries may have been released.
     changed: watch::Sender<()>,
 }
 
 impl Gate {
-    /// Creates the gate of a replica that does not lead yet.
+    /// Creates the gate of a replica that is not the leader yet.
     pub fn new(config: LeaseConfig, state: Arc<ReplicatedState>, clock: Clock) -> Self {
         let release = Mutex::new(Release::new(config));
         Self { release, state, clock, term: watch::Sender::default(), changed: watch::Sender::default() }
@@ -42,7 +42,7 @@ impl Gate {
         self.release.lock()
     }
 
-    /// Records that this replica now leads in `term`, or with `None` that it does not lead.
+    /// Records that this replica now leads in `term`, or with `None` that it is not the leader.
     pub fn set_term(&self, term: Option<u64>) {
         let mut release = self.lock();
         match term {
@@ -55,7 +55,7 @@ impl Gate {
         self.changed.send_replace(());
     }
 
-    /// Records that all leases of the leaders before `term` are over by `end`, which may release entries sooner. See
+    /// Records that all leases of the leaders before `term` expire by `end`, which may release entries sooner. See
     /// [`Release::earlier_leases_end`].
     pub fn earlier_leases_end(&self, term: u64, end: MonotonicTime) {
         let is_sooner = self.lock().earlier_leases_end(term, end);
@@ -64,13 +64,13 @@ impl Gate {
         }
     }
 
-    /// Whether this replica leads in `term`, and all leases of earlier leaders have ended.
+    /// Whether this replica leads in `term`, and all earlier leaders' leases have expired.
     pub fn has_outlasted_predecessors(&self, term: u64) -> bool {
         let release = self.lock();
         release.term() == Some(term) && !release.waits_for_predecessors(self.clock.now())
     }
 
-    /// The term in which this replica leads; `None` if it does not lead.
+    /// The term in which this replica leads; `None` if it is not the leader.
     pub fn term(&self) -> Option<u64> {
         self.lock().term()
     }
@@ -80,8 +80,8 @@ impl Gate {
         self.term.subscribe()
     }
 
-    /// Notifies when the term changes or news arrives that may release entries. It does not notify when a lease runs
-    /// out; use [`Self::next_change`] for that.
+    /// Notifies when the term changes or an update may release entries. It does not notify when a lease expires; use
+    /// [`Self::next_change`] for that.
     pub fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -101,7 +101,7 @@ impl Gate {
     pub fn grant(&self, term: u64, backed_until: MonotonicTime, committed: u64) -> Option<LeaseGrant> {
         let mut release = self.lock();
         if release.term() != Some(term) {
-            // The quorum has acknowledged this replica for `term` only, which cannot back a lease in another term.
+            // The quorum acknowledged this replica for `term` only, which cannot back a lease in another term.
             return None;
         }
         let floor = committed.max(self.state.applied_index());
@@ -128,18 +128,18 @@ impl Gate {
     }
 
     /// The highest log index whose responses may be sent. It is at most the applied index. A later lease requires the
-    /// catalog to reach at least that index, so a release is never taken back.
+    /// catalog to reach at least that index, so a release is never revoked.
     pub fn released(&self) -> u64 {
         let release = self.lock();
         release.released(self.state.applied_index(), self.clock.now())
     }
 
-    /// The next time at which a lease ends, so that [`Self::released`] may grow without a reply from the catalog.
+    /// The next time a lease expires, so that [`Self::released`] may grow without a reply from the catalog.
     pub fn next_change(&self) -> Option<MonotonicTime> {
         self.lock().next_change(self.clock.now())
     }
 
-    /// Converts a time of the gate's clock into an instant for tokio's timers.
+    /// Converts a time on the gate's clock into an instant for tokio's timers.
     pub fn instant(&self, time: MonotonicTime) -> tokio::time::Instant {
         self.clock.instant(time).into()
     }
@@ -147,7 +147,7 @@ impl Gate {
     /// Waits until `index` is released, so that a read that shows the entries up to `index` may be served.
     ///
     /// # Errors
-    /// If this replica does not lead, or stops leading while waiting.
+    /// If this replica is not the leader, or stops leading while waiting.
     pub async fn pass(&self, index: u64) -> Result<(), LeadershipLost> {
         // Subscribe before the first check, or a release between the check and the wait would be missed.
         let mut changed = self.watch();

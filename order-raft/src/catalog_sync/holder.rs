@@ -31,7 +31,7 @@ pub struct CatalogHolder {
     known: Mutex<Known>,
 }
 
-/// The changing part of a [`CatalogHolder`]. An *incarnation* is a number that identifies one run of a catalog process.
+/// The mutable part of a [`CatalogHolder`]. An *incarnation* is a number that identifies one run of a catalog process.
 struct Known {
     /// The newest connection, open or not.
     link: Option<LinkSender<ReplicaToCatalog>>,
@@ -43,12 +43,12 @@ struct Known {
     leases_end: MonotonicTime,
     /// A second catalog whose link was rejected: its incarnation, and until when it is assumed to be running.
     rival: Option<(u64, MonotonicTime)>,
-    /// Until this time, the status reports that the catalog loses contact. A gap in its lease requests extends the
+    /// Until this time, the status reports that the catalog is losing contact. A gap in its lease requests extends the
     /// time, so that operators also see a link that fails intermittently.
     interrupted_until: MonotonicTime,
     /// The moving average of the time from proposing an entry to applying it; `None` before the first proposal.
     commit_time: Option<Duration>,
-    /// Adds up how long trades have waited for the catalog, and suspends its leases if that is too much.
+    /// Tracks how long trades have waited for the catalog, and suspends its leases if the total exceeds the budget.
     budget: DelayBudget,
 }
 
@@ -86,9 +86,9 @@ impl CatalogHolder {
         let mut known = self.known.lock();
         let may_be_leased = known.budget.silent_for(self.clock.now()) < self.leases.granted(self.leases.ttl());
         if known.link.is_some() && known.incarnation != incarnation && may_be_leased {
-            // Reject a second catalog, because it would expose changes that the first one does not show. A catalog
-            // that has only restarted loses nothing by this wait: after a start, it must stay silent for the length of
-            // a lease anyway (lease rule R6).
+            // Reject a second catalog, because it would expose changes that the first one does not show. A catalog that
+            // merely restarted loses nothing by this wait: after a start, it must stay silent for the length of a lease
+            // anyway (lease rule R6).
             known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
             let text = "another catalog was connected less than a lease ago; if this persists, stop one of them";
             return Err(ApiError::new(ErrorKind::Overloaded, text));
@@ -109,14 +109,14 @@ impl CatalogHolder {
         Ok(())
     }
 
-    /// Whether a catalog of this cluster has connected since the start.
+    /// Whether a catalog of this cluster has connected since startup.
     pub fn has_connected(&self) -> bool {
         self.known.lock().link.is_some()
     }
 
     /// Whether a second catalog has recently tried to connect. An earlier leader may have served that one, so the
-    /// connected catalog cannot vouch for all caches. Then neither gets a lease, and entries are released
-    /// only by the end of the existing leases (lease rule R3).
+    /// connected catalog cannot vouch for all caches. Then neither gets a lease, and entries are released only when the
+    /// existing leases expire (lease rule R3).
     pub(super) fn has_rival(&self) -> bool {
         self.known.lock().rival.is_some_and(|(_, until)| self.clock.now() < until)
     }
@@ -133,19 +133,19 @@ impl CatalogHolder {
         self.known.lock().commit_time.unwrap_or_default()
     }
 
-    /// Updates the delay budget, and notes if the catalog has stopped asking for leases. Call this at each renewal
+    /// Updates the delay budget, and notes if the catalog has stopped requesting leases. Call this at each renewal
     /// interval.
     pub(super) fn tick(&self) {
         let mut known = self.known.lock();
         let now = self.clock.now();
         known.budget.tick(now);
-        // The catalog has not asked for a lease for most of a TTL. Report that as a problem for the next two TTLs.
+        // The catalog has not requested a lease for most of a TTL. Report that as a problem for the next two TTLs.
         if known.budget.silent_for(now) > self.leases.ttl() * 3 / 4 {
             known.interrupted_until = now.plus(self.leases.ttl() * 2);
         }
     }
 
-    /// Records that the catalog has asked for a lease, and returns whether it may have one. It may not while it is
+    /// Records that the catalog requested a lease, and returns whether it may have one. It may not while it is
     /// suspended for delaying trades, or while a second catalog is running.
     pub(super) fn admits(&self) -> bool {
         let mut known = self.known.lock();
@@ -153,7 +153,7 @@ impl CatalogHolder {
         let was_suspended = known.budget.is_suspended();
         let admits = known.budget.admits(holder, self.clock.now());
         if admits && was_suspended {
-            tracing::info!("the catalog gets leases again");
+            tracing::info!("resuming lease grants to the catalog");
         }
         drop(known);
         admits && !self.has_rival()
@@ -187,8 +187,8 @@ impl CatalogHolder {
         }
     }
 
-    /// The state of the catalog's link, for the health report of a follower. A follower grants no leases, but the link
-    /// still matters: without it, a failover to this replica would be slow.
+    /// The state of the catalog's link, for a follower's health report. A follower grants no leases, but the link still
+    /// matters: without it, a failover to this replica would be slow.
     pub fn status_as_follower(&self) -> HolderStatus {
         let known = self.known.lock();
         let now = self.clock.now();
@@ -197,7 +197,7 @@ impl CatalogHolder {
         HolderStatus { problem, ..known.budget.status(round_trip, now) }
     }
 
-    /// The state of the catalog's link, for the health report of the leader: its round trip, and any problem.
+    /// The state of the catalog's link, for the leader's health report: its round trip, and any problem.
     pub fn status(&self) -> HolderStatus {
         let has_rival = self.has_rival();
         let known = self.known.lock();

@@ -14,7 +14,7 @@ use bazaar_protocol::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
 struct Grant {
     /// The catalog may use the lease only after it has exposed this index.
     floor: u64,
-    /// When the lease has expired for certain, with the margin for clock drift.
+    /// When the lease is guaranteed to have expired, including the clock drift margin.
     end: MonotonicTime,
 }
 
@@ -23,7 +23,7 @@ struct Grant {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Release {
     config: LeaseConfig,
-    /// The term in which this replica leads; `None` if it does not lead.
+    /// The term in which this replica leads; `None` if it is not the leader.
     term: Option<u64>,
     /// Until this time, the catalog may still hold a lease from an earlier leader. Before then, a new leader releases
     /// only the entries that are exposed or covered (lease rule R4).
@@ -38,13 +38,13 @@ pub struct Release {
 }
 
 impl Release {
-    /// Starts as a replica that does not lead.
+    /// Starts as a replica that is not the leader.
     pub fn new(config: LeaseConfig) -> Self {
         Self { config, term: None, predecessors_until: MonotonicTime::ZERO, grants: Vec::new(), exposed: 0, covered: 0 }
     }
 
-    /// Records that this replica has won the election for `term`. It must now wait for the leases of earlier leaders to
-    /// end (R4). That wait starts at the victory, because the old leader could grant leases during the election.
+    /// Records that this replica won the election for `term`. It must now wait for the leases of earlier leaders to end
+    /// (R4). That wait starts when the election is won, because the old leader could grant leases during the election.
     pub fn lead(&mut self, term: u64, now: MonotonicTime) {
         self.term = Some(term);
         // The quorum that elected this replica overlaps every quorum of an earlier leader, and rejects that leader from
@@ -57,7 +57,7 @@ impl Release {
     }
 
     /// Shortens a new leader's wait for the leases of earlier leaders (R4), because a quorum has reported that none of
-    /// those from before `term` lasts beyond `end`. Returns whether the wait has become shorter.
+    /// those from before `term` lasts beyond `end`. Returns whether the wait was shortened.
     pub fn earlier_leases_end(&mut self, term: u64, end: MonotonicTime) -> bool {
         // All processes have the same TTL, so the wait from `lead` is always enough. A later `end` is only a looser bound,
         // for example from a replica that has restarted and assumes the worst.
@@ -79,13 +79,13 @@ impl Release {
         self.grants.clear();
     }
 
-    /// The term in which this replica leads; `None` if it does not lead.
+    /// The term in which this replica leads; `None` if it is not the leader.
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
     /// Records a lease for the catalog that lasts until `backed_until`, and returns it for sending. Returns `None` if
-    /// this replica does not lead, or that time has passed.
+    /// this replica is not the leader, or that time has passed.
     ///
     /// `backed_until` must be at most one TTL after the leader *sent* a message that a quorum has acknowledged in this
     /// term (R1). `floor` is the log index that the catalog must expose before it uses the lease (R2). It must be
@@ -97,7 +97,7 @@ impl Release {
         // the quorum responded, and it waits only one TTL for old leases to end (lease rule R4). A longer lease could
         // outlast that wait. Ongaro's dissertation uses the same bound for reads (section 6.4.1).
         let duration = backed_until.since(now);
-        assert!(duration <= self.config.ttl(), "a lease of {duration:?} would outlast the wait of the next leader");
+        assert!(duration <= self.config.ttl(), "a lease of {duration:?} would outlast the next leader's wait");
         if duration.is_zero() {
             return None;
         }
@@ -116,7 +116,7 @@ impl Release {
     }
 
     /// Records that no lookup can miss the applied entries up to `index`, because the catalog has exposed each of their
-    /// changes, or has confirmed its announcement (R12). Returns whether that is news.
+    /// changes, or has confirmed its announcement (R12). Returns whether the covered index advanced.
     pub fn covered(&mut self, index: u64) -> bool {
         // This stays true if the catalog restarts, for the same reason as a report of exposed entries.
         let is_news = index > self.covered.max(self.exposed);
@@ -135,33 +135,34 @@ impl Release {
     /// when no lease is left under which the catalog could show an older state (R3, R4).
     ///
     /// The result is at most `applied`, the last index that this replica has applied. Later leases have at least that
-    /// floor, so they cannot take a release back.
+    /// floor, so they cannot revoke a release.
     pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
         // No cache has older values than these entries. That holds no matter who leads.
         let invalidated = self.exposed.max(self.covered).min(applied);
         if self.term.is_none() || self.waits_for_predecessors(now) {
             // The catalog may hold a lease from another leader, and this replica does not know which state that lease
-            // allows it to show. So time releases nothing (lease rule R4).
+            // allows it to show. So nothing is released by expiry (lease rule R4).
             return invalidated;
         }
         match self.grants.iter().filter(|grant| grant.end > now).map(|grant| grant.floor).min() {
             // The catalog cannot use a lease before it has exposed the lease's floor (lease rule R2), so the entries up
             // to the lowest floor are released. Newer entries must be exposed or covered.
             Some(floor) => invalidated.max(floor.min(applied)),
-            // Without a lease, neither the catalog nor a cache serves lookups. So trades go on while the catalog is down.
+            // Without a lease, neither the catalog nor a cache serves lookups. So trades continue while the catalog is
+            // down.
             None => applied,
         }
     }
 
-    /// The next time at which a lease ends, so that [`Self::released`] may grow without a reply from the catalog.
-    /// `None` if there is no such time, or this replica does not lead.
+    /// The next time a lease expires, so that [`Self::released`] may grow without a reply from the catalog. `None` if
+    /// there is no such time, or this replica is not the leader.
     pub fn next_change(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         self.term?;
         let ends = self.grants.iter().map(|grant| grant.end);
         ends.chain([self.predecessors_until]).filter(|time| *time > now).min()
     }
 
-    /// Forgets leases and waits that are over at `now`, without changing any later result. The model checker needs
+    /// Forgets leases and waits that have expired by `now`, without changing any later result. The model checker needs
     /// this, so that states with the same future compare equal and are visited only once.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.retain(|grant| grant.end > now);
@@ -172,7 +173,7 @@ impl Release {
     }
 }
 
-/// Whether a read that shows the entries up to `index` may be answered. Like a trade, it must wait for their release
+/// Whether a read that shows the entries up to `index` may be served. Like a trade, it must wait for their release
 /// (R5), or a client could see an order and then the quantity from before it.
 pub fn read_may_be_answered(index: u64, released: u64) -> bool {
     index <= released

@@ -34,12 +34,12 @@
 //!
 //! - R1: a lease ends at most one TTL after the leader sent a message that a quorum has acknowledged.
 //! - R2: every lease has a floor, which is not below any released index.
-//! - R3: an entry is released by its exposure, or by the end of all leases with a lower floor.
-//! - R4: a new leader releases nothing by time until the leases of earlier leaders have ended.
+//! - R3: an entry is released when it is exposed, or when all leases with a lower floor expire.
+//! - R4: a new leader releases nothing by expiry until the earlier leaders' leases have expired.
 //! - R5: every response waits for the release of the entries that it shows. That includes reads.
 //! - R10: a catalog that delays trades gets no lease.
 //! - R11: the leader trusts the catalog only if the checksum of its stocks matches the leader's own.
-//! - R12: an entry need not be exposed if the catalog has confirmed an announcement of all stocks that it has changed.
+//! - R12: an entry need not be exposed if the catalog has confirmed an announcement of all stocks that it changed.
 //! - R13: a new leader's first announcement ends those of earlier leaders.
 //!
 //! Start with [`lease::Release::released`].

@@ -18,14 +18,14 @@ pub enum PublisherEvent {
     Leading(bool),
     /// Entries up to this index are applied here.
     Applied(u64),
-    /// The catalog has replied to the call in flight. `expected` is the checksum of this replica's stocks at the index
-    /// in the reply; `None` if it has not applied that index yet, or no longer remembers it.
+    /// The catalog replied to the in-flight call. `expected` is the checksum of this replica's stocks at the index in
+    /// the reply; `None` if it has not applied that index yet, or no longer remembers it.
     Replied { reply: PublishReply, expected: Option<StocksChecksum> },
     /// This leader has applied all entries of earlier terms, and a quorum has acknowledged what it sent at this time.
     QuorumAcked(MonotonicTime),
     /// The changes that [`PublisherEffect::SendAfter`] asked for are no longer in memory.
     Missing,
-    /// The catalog has opened a new link (true), or its link has closed (false). Either ends the call in flight.
+    /// The catalog opened a new link (true), or its link closed (false). Either ends the in-flight call.
     Connected(bool),
 }
 
@@ -53,7 +53,7 @@ enum CatalogCopy {
     At(u64),
     /// Changes cannot bring the copy up to date.
     NeedsInventory,
-    /// At the time `since`, the copy was at an index that this replica had not applied. That is usual right after an
+    /// At the time `since`, the copy was at an index that this replica had not applied. That is normal right after an
     /// election.
     Ahead { index: u64, since: MonotonicTime },
     /// The copy does not come from this log, so the catalog must discard it.
@@ -78,13 +78,13 @@ pub struct Publisher {
     copy: CatalogCopy,
     connected: bool,
     in_flight: Option<Call>,
-    /// Whether the catalog has exposed, over its current link, all that was applied when a call was sent. Until then
-    /// it gets no lease.
+    /// Whether the catalog has exposed, over its current link, everything that was applied when a call was sent. Until
+    /// then it gets no lease.
     caught_up: bool,
 }
 
 impl Publisher {
-    /// Handles an event, and returns what the caller must do.
+    /// Handles an event and returns what the caller must do.
     ///
     /// Every effect except [`PublisherEffect::Exposed`] starts a call. The caller ends that call once, with
     /// [`PublisherEvent::Replied`] or [`PublisherEvent::Missing`]. [`PublisherEvent::Connected`] ends it too, and no
@@ -100,7 +100,7 @@ impl Publisher {
                 self.caught_up = false;
             }
             PublisherEvent::Connected(connected) => {
-                // Forget the catalog's position, so that it is asked for again. The catalog may have missed the last
+                // Forget the catalog's position, so that it is queried again. The catalog may have missed the last
                 // call, or have restarted with an older copy. In an idle cluster no batch would reveal that, and the
                 // catalog would never reach the log index that it needs before it may use a lease (lease rule R2).
                 self.connected = connected;
@@ -128,8 +128,8 @@ impl Publisher {
         effects
     }
 
-    /// Ends the call in flight, and notes what the reply says about the catalog's copy. Returns how far the catalog has
-    /// exposed entries, but only if its checksum is the `expected` one.
+    /// Ends the in-flight call, and records what the reply says about the catalog's copy. Returns how far the catalog
+    /// has exposed entries, but only if its checksum is the `expected` one.
     fn replied(
         &mut self,
         reply: &PublishReply,
@@ -138,7 +138,7 @@ impl Publisher {
     ) -> Option<PublisherEffect> {
         let call = self.in_flight.take().expect("each call ends once");
         if expected != Some(reply.checksum) {
-            // A copy that is not verified gets no lease, and releases no trade.
+            // An unverified copy gets no lease and releases no trade.
             self.caught_up = false;
             self.copy = match expected {
                 // At the same log index, the catalog and this replica have different stocks.
@@ -150,30 +150,30 @@ impl Publisher {
             return None;
         }
         if matches!(self.copy, CatalogCopy::At(index) if reply.applied < index) {
-            // Another replica has told the catalog to discard its copy, and with it all announcements.
+            // Another replica told the catalog to discard its copy, and with it all announcements.
             self.caught_up = false;
         }
         // The catalog has caught up if it has exposed all that was applied when the call was sent. But sending an
         // inventory can take minutes, so after one, the catalog must have exposed all that is applied now.
         let current = if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
         self.caught_up |= reply.exposed >= current;
-        // Take the position from the reply, because a late call of another leader may have moved the catalog beyond the
-        // end of our batch. The catalog accepts only a batch that starts exactly at its position (lease rule R9).
+        // Take the position from the reply, because a late call from another leader may have moved the catalog beyond
+        // the end of our batch. The catalog accepts only a batch that starts exactly at its position (lease rule R9).
         self.copy = if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
         Some(PublisherEffect::Exposed(reply.exposed))
     }
 
-    /// Whether the catalog has caught up with this replica since its term or its link began, and has a verified copy.
+    /// Whether the catalog has caught up with this replica since its term or its link started, and has a verified copy.
     pub fn is_caught_up(&self) -> bool {
         self.caught_up
     }
 
-    /// When the call in flight was sent, if there is one.
+    /// When the in-flight call was sent, if any.
     pub fn sent_at(&self) -> Option<MonotonicTime> {
         self.in_flight.map(|call| call.sent_at)
     }
 
-    /// The time before which the catalog has acknowledged everything that was sent: when the unanswered call was sent,
+    /// The time before which the catalog has acknowledged everything that was sent: when the in-flight call was sent,
     /// or `now` if there is none. The catalog's lease must end at most one TTL after that time, so that the catalog
     /// cannot delay a trade for longer (lease rule R10).
     ///
@@ -192,7 +192,7 @@ impl Publisher {
             CatalogCopy::Unknown => PublisherEffect::AskPosition,
             CatalogCopy::NeedsInventory => PublisherEffect::SendInventory,
             CatalogCopy::At(index) if index < self.applied => PublisherEffect::SendAfter { previous: index },
-            // This replica has now applied the index that the catalog was ahead at, so it can verify the next reply.
+            // This replica has now caught up with the catalog's index, so it can verify the next reply.
             CatalogCopy::Ahead { index, .. } if index <= self.applied => PublisherEffect::SendAfter { previous: index },
             CatalogCopy::Foreign => PublisherEffect::DiscardCopy,
             // The catalog is up to date or still ahead, so there is nothing to send.

@@ -72,18 +72,18 @@ struct Publishing {
     publisher: Publisher,
     /// `None` while announcements cannot release entries; see [`Self::follow_announcements`].
     announcer: Option<Announcer>,
-    /// The last log index that the current announcer has been shown.
+    /// The last log index that the current announcer has seen.
     examined: u64,
-    /// The moving average of the time that a batch takes, without its wait for frontends. Unlike the link's pings, it
-    /// is measured under the same load as the commits with which it is compared.
+    /// The moving average of batch latency, excluding the wait for frontends. Unlike the link's pings, it is measured
+    /// under the same load as the commits with which it is compared.
     round_trip: Duration,
     /// The link to the catalog; `None` while the catalog is not connected.
     link: Option<CatalogLink>,
-    /// The batch that waits for the catalog's reply; `None` if there is none, or it has no changes.
+    /// The batch awaiting the catalog's reply; `None` if there is none, or it has no changes.
     sent: Option<SentBatch>,
-    /// The term in which this replica leads; `None` if it does not lead.
+    /// The term in which this replica leads; `None` if it is not the leader.
     leads: Option<u64>,
-    /// Since when applied entries have been waiting for the catalog's next reply; `None` if no entry waits. A new link
+    /// When applied entries started waiting for the catalog's next reply; `None` if no entry is waiting. A new link
     /// does not reset this time.
     waiting_since: Option<MonotonicTime>,
 }
@@ -154,13 +154,14 @@ impl Publishing {
             self.step(PublisherEvent::Applied(self.task.state.applied_index()));
             self.step(PublisherEvent::QuorumAcked(self.task.clock.at(at)));
         }
-        // Entries wait to be published, but the catalog is not connected. Each such tick counts as a failure.
+        // Entries are waiting to be published, but the catalog is not connected. Each such tick counts as a failure.
         if self.link.is_none() && self.waiting_since.is_some() {
             metrics::PUBLISH_FAILURES.counter().increment(1);
         }
     }
 
-    /// Tells the publisher if this replica has started or stopped leading. `leads` is the term in which it leads now.
+    /// Notifies the publisher if this replica has started or stopped leading. `leads` is the term in which it leads
+    /// now.
     fn follow_term(&mut self, leads: Option<u64>) {
         if leads != self.leads {
             self.leads = leads;
@@ -178,8 +179,8 @@ impl Publishing {
         self.step(PublisherEvent::Connected(self.link.is_some()));
     }
 
-    /// Handles the catalog's request for a lease. If no lease can be granted, there is no reply. `asked_at` is a
-    /// reading of the catalog's clock, which is sent back with the grant.
+    /// Handles a lease request from the catalog. If no lease can be granted, there is no reply. `asked_at` is a reading
+    /// of the catalog's clock, which is echoed in the grant.
     fn renew(&self, asked_at: Duration) {
         let PublishTask { holder, grant, clock, .. } = &self.task;
         if !holder.admits() {
@@ -195,18 +196,18 @@ impl Publishing {
         }
     }
 
-    /// Handles the catalog's reply to the call in flight. The time that the catalog has `waited_for_frontends` does not
+    /// Handles the catalog's reply to the in-flight call. The time that the catalog has `waited_for_frontends` does not
     /// count as its own delay.
     fn replied(&mut self, reply: PublishReply, waited_for_frontends: Duration) {
         if self.publisher.sent_at().is_none() {
-            tracing::warn!("the catalog replied although nothing was published; closing its connection");
+            tracing::warn!("unsolicited reply from the catalog; closing its connection");
             return self.set_link(None);
         }
         if let Some(sent) = &self.sent {
             let took = sent.sent_at.elapsed().saturating_sub(waited_for_frontends);
             self.round_trip = (self.round_trip * 3 + took) / 4;
         }
-        // `None` means that the batch has ended without an error.
+        // `None` means that the batch succeeded.
         self.end_batch(None);
         if let Some(since) = self.waiting_since.take() {
             self.task.holder.acknowledged(since.plus(waited_for_frontends));
@@ -220,16 +221,15 @@ impl Publishing {
         self.step(PublisherEvent::Replied { reply, expected });
     }
 
-    /// Passes an event to the publisher, and carries out the effects that it returns.
+    /// Passes an event to the publisher and executes the effects that it returns.
     fn step(&mut self, event: PublisherEvent) {
         let now = self.task.clock.now();
         for effect in self.publisher.step(event, now) {
             match effect {
-                // While a second catalog may be running, the report of this one does not cover all caches, so ignore
-                // it.
+                // While a second catalog may be running, this one's report does not cover all caches, so ignore it.
                 PublisherEffect::Exposed(_) if self.task.holder.has_rival() => {}
                 PublisherEffect::Exposed(index) => self.task.gate.exposed(index),
-                // The reply to an empty batch tells the catalog's position. No request waits for it, hence `&[]`.
+                // The reply to an empty batch contains the catalog's position. No request waits for it, hence `&[]`.
                 PublisherEffect::AskPosition => self.send_batch(PublishBatch::empty(), &[]),
                 PublisherEffect::SendAfter { previous } => {
                     match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
@@ -260,7 +260,8 @@ impl Publishing {
         // The last applied entry must be of this leader's term. Raft steps down before this task hears of it, and may
         // then apply a successor's entry at an index that this leader has announced.
         let applied = self.task.state.last_applied().map(position).filter(|last| Some(last.term) == self.leads);
-        // A new link or term begins with a catalog that has not caught up, so no confirmed announcement outlasts either.
+        // A new link or term starts with a catalog that has not caught up, so no confirmed announcement outlasts
+        // either.
         let is_trusted = self.publisher.is_caught_up() && !self.task.holder.has_rival();
         let Some(applied) = applied.filter(|_| is_trusted) else {
             self.announcer = None;
@@ -268,7 +269,7 @@ impl Publishing {
         };
         if self.announcer.is_none() {
             // An earlier leader may have announced entries that are lost. Lookups wait for those until an announcement
-            // of this term ends them (lease rule R13), so send one even if nobody trades.
+            // of this term ends them (lease rule R13), so send one even if there are no trades.
             self.link().send(&ReplicaToCatalog::Announce(Announcement { entry: applied, stocks: Vec::new() }), None);
             self.examined = applied.index;
         }
@@ -308,8 +309,8 @@ impl Publishing {
         }
     }
 
-    /// The link to the catalog. Panics if there is none, so call this only for an effect of the publisher, or while the
-    /// catalog is caught up.
+    /// The link to the catalog. Panics if there is none, so call this only for a publisher effect, or while the catalog
+    /// is caught up.
     fn link(&self) -> &CatalogLink {
         self.link.as_ref().expect("the publisher sends only while the catalog is connected")
     }
@@ -346,8 +347,8 @@ impl Publishing {
         }));
     }
 
-    /// Records the duration of the batch in flight, if there is one, and logs the batch if it was slow or has failed.
-    /// `error` says why the batch has failed, and is `None` if the catalog has replied.
+    /// Records the duration of the in-flight batch (if any) and logs the batch if it was slow or failed. `error` says
+    /// why the batch failed, and is `None` if the catalog replied.
     fn end_batch(&mut self, error: Option<&'static str>) {
         let Some(SentBatch { previous, through, sent_at, context, span }) = self.sent.take() else { return };
         let took = sent_at.elapsed();

@@ -82,7 +82,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     openapi::finish(routes, "Stock bazaar: order replica, admin", about)
 }
 
-/// Logs that the state cannot be read, and turns the fault into an internal error for the client.
+/// Logs a state read failure and converts it into an internal error.
 fn store_failed(fault: Fault) -> ApiFailure {
     tracing::error!(%fault, "cannot read the state");
     ApiFailure::new(ErrorKind::Internal, fault.to_string())
@@ -144,10 +144,10 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
     Ok(Outline(Data { data: view }))
 }
 
-/// Measures how much disk space the log and the state take. Blocks.
+/// Measures the disk usage of the log and the state. Blocks.
 fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
-    // Count all files of the log, because the newest entries are only in RocksDB's write-ahead log. Skip a file that is
-    // deleted meanwhile.
+    // Count all log files, because the newest entries are only in RocksDB's write-ahead log. Skip concurrently deleted
+    // files.
     let files = fs::read_dir(admin.data.join(LOG_DIRECTORY)).into_iter().flatten();
     let log_bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
     let state_bytes = admin.state.file_bytes().map_err(store_failed)?;
@@ -248,8 +248,8 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>, ApiFailure> {
-    // An audit takes long, so it does not use `offload`, where reads would wait behind it. This lock allows one audit
-    // at a time, because several could take all cores.
+    // An audit is slow, so it does not use `offload`, where reads would queue behind it. This lock allows one audit at
+    // a time, because several could saturate all cores.
     static RUNNING: Mutex<()> = Mutex::const_new(());
     let running = RUNNING.lock().await;
     let findings = spawn_blocking(move || {
@@ -336,7 +336,7 @@ async fn change_members(
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Members>>, ApiFailure> {
     match &change {
-        // The address is logged quoted and escaped, because nobody has checked it yet.
+        // The address is logged quoted and escaped, because it has not been validated yet.
         MemberChange::Add { id, peers, .. } => requester.log(format_args!("add replica {id} at {peers:?}")),
         MemberChange::Promote { id } => requester.log(format_args!("promote replica {id}")),
         MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
@@ -437,7 +437,7 @@ async fn transfer(
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
     requester.log(format_args!("transfer leadership to replica {}", body.to));
-    // The target already leads, for example because the client has repeated its request. Report success.
+    // The target already leads, for example because the client retried. Report success.
     if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
         return Ok(JsonResponse(Data { data: body }));
     }

@@ -9,7 +9,7 @@ use crate::{
     state_machine,
 };
 
-/// What the routes and the metrics of the admin listener show.
+/// The state exposed by the admin routes and metrics.
 pub struct Admin {
     pub node: Arc<Node>,
     pub state: Arc<state_machine::ReplicatedState>,

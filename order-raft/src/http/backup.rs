@@ -42,7 +42,7 @@ use crate::{
 const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const REQUEST_BYTES_MAX: usize = 1024;
 pub(super) const CHUNK_BYTES: u64 = 256 * 1024;
-/// The maximum number of chunks that have been read from the disk and wait for the client to take them.
+/// The maximum number of chunks buffered for the client.
 pub(super) const CHUNKS_WAITING_MAX: usize = 4;
 /// A stalled client is disconnected after this time, because its checkpoint occupies disk space and blocks other
 /// backups.
@@ -66,7 +66,7 @@ impl Source {
     }
 }
 
-/// A backup that is being sent. It keeps the checkpoint, whose files the archive reads, from being deleted.
+/// A backup in flight. Keeps the checkpoint alive while the archive reads its files.
 struct Outgoing {
     archive: Archive<SnapshotDir>,
     checkpoint: TemporaryCheckpoint,
@@ -101,7 +101,7 @@ pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
 }
 
 /// Sends this replica's state to a corrupt replica, if the state is intact, new enough and small enough. The corrupt
-/// replica repeats its request after each refusal, so these cheap checks come before the whole state is read.
+/// replica retries after each rejection, so these cheap checks come before the whole state is read.
 async fn lend(
     State(source): State<Option<Source>>,
     requester: Requester,
@@ -118,7 +118,7 @@ async fn lend(
     }
     let state = Arc::clone(&source.state);
     let size = move || match state.file_bytes()? {
-        // The files fit, but the newest data is still in memory. Write that data to files, and measure again.
+        // The files fit, but the newest data is still in memory. Flush it and measure again.
         bytes if bytes <= request.bytes_max => state.save().and_then(|()| state.file_bytes()),
         bytes => Ok(bytes),
     };
@@ -193,17 +193,18 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
         outgoing = rest;
         let Some(chunk) = chunk.transpose() else { break };
         if let Err(error) = &chunk {
-            tracing::error!(%error, "a backup failed: cannot read the files of this replica");
+            tracing::error!(%error, "backup failed: cannot read this replica's files");
         }
         let was_error = chunk.is_err();
         let sent = timeout(CLIENT_IDLE_TIMEOUT, chunks.send(chunk)).await;
-        // `Ok(Ok(()))` means that the chunk was queued: the timeout has not expired, and the client is still there.
+        // `Ok(Ok(()))` means that the chunk was queued: the timeout has not expired, and the client is still connected.
         if was_error || !matches!(sent, Ok(Ok(()))) {
             tracing::warn!("backup transfer was interrupted");
             break;
         }
     }
-    // Deleting the files may block. The response ends only afterwards, so that the client can take another backup at once.
+    // Deleting the files may block. The response ends only afterwards, so that the client can take another backup
+    // immediately.
     let _ = spawn_blocking(move || drop(outgoing.checkpoint)).await;
 }
 
@@ -214,7 +215,7 @@ fn next_chunk(archive: &mut Archive<SnapshotDir>) -> io::Result<Option<Bytes>> {
     if chunk.is_empty() { Ok(None) } else { Ok(Some(chunk.into())) }
 }
 
-/// Logs why a backup has failed, and turns the error into an internal error for the client.
+/// Logs a backup failure and converts it into an internal error.
 fn failed(error: &anyhow::Error) -> ApiFailure {
     tracing::error!(error = format!("{error:#}"), "backup failed");
     ApiFailure::new(ErrorKind::Internal, format!("backup failed: {error:#}"))

@@ -51,7 +51,7 @@ fn update_status(admin: &Admin) {
     QUORUM_ACK_AGE.gauge().set(age.unwrap_or(f64::NAN));
 }
 
-/// Sets the gauges for the lag of each other member. They are NaN unless this replica leads and knows the lag.
+/// Sets the lag gauges for each other member. They are NaN unless this replica leads and knows the lag.
 fn update_members(node: &Node) {
     // Every member for which a gauge has ever been set.
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
@@ -73,7 +73,7 @@ fn update_members(node: &Node) {
     }
 }
 
-/// Sets the gauges for the sizes of the log and the state, and for the age of the snapshot.
+/// Sets the gauges for log size, state size and snapshot age.
 fn update_files(admin: &Admin) {
     // Ignore read errors here; a database that needs the files reports them.
     if let Ok(bytes) = admin.log.file_bytes() {

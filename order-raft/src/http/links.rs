@@ -29,22 +29,20 @@ use utoipa_axum::router::OpenApiRouter;
 use super::submit::submit;
 use crate::node::Node;
 
-/// The most links from frontends and the catalog that may be open at once. Each frontend needs two.
+/// The maximum number of open frontend and catalog links. Each frontend needs two.
 const LINKS_MAX: usize = 2_048;
-/// The maximum number of concurrent calls on one link. A frontend makes far fewer, because it puts its requests into
-/// batches.
+/// The maximum number of concurrent calls on one link. A frontend makes far fewer, because it batches its requests.
 pub(super) const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
-/// What the handlers that accept links share.
+/// State shared by the link handlers.
 struct Links {
     node: Arc<Node>,
-    /// Limits the number of open links for calls. Each such link holds one slot.
+    /// Limits the number of open call links. Each such link holds one slot.
     slots: Pool,
     closing: CancellationToken,
 }
 
-/// The routes at which frontends and the catalog open their links. The links for calls are closed when `closing` is
-/// cancelled.
+/// The routes at which frontends and the catalog open their links. Call links are closed when `closing` is cancelled.
 pub(super) fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> OpenApiRouter {
     let clients = OpenApiRouter::default().route(ClientHello::PATH, get(accept_client));
     let clients = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), clients);
@@ -89,14 +87,14 @@ struct LinkedClient {
 }
 
 impl LinkedClient {
-    /// Serves the link until it closes or the client leaves. It executes calls concurrently and responds to health
-    /// checks. If `hello` asks for that, it also sends each change of this replica's status.
+    /// Serves the link until it closes or the client disconnects. It executes calls concurrently and responds to health
+    /// checks. If `hello` requests it, it also sends each change of this replica's status.
     async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
         let mut calls = FuturesUnordered::new();
         let mut status = self.node.watch_report();
-        // Treat the current status as a change, so that a client that wants the status gets it at once.
+        // Treat the current status as a change, so that a subscribed client gets it immediately.
         status.mark_changed();
-        // A frontend's public address. It stays `None` until a health check names one.
+        // A frontend's public address. It stays `None` until a health check reports one.
         let mut public = None;
         let own_name = format!("replica {}", self.node.id());
         let mut comparison = Comparison::default();
@@ -140,7 +138,7 @@ impl LinkedClient {
         public.map_or_else(|| self.who.to_string(), |address| format!("frontend {address}"))
     }
 
-    /// Records the state of this link in the list of frontends, if the client has told its `public` address.
+    /// Records the state of this link in the list of frontends, if the client has reported its `public` address.
     fn note(&self, public: Option<SocketAddr>, state: LinkState) {
         if let Some(address) = public {
             self.node.roster().note(address, state, self.link.round_trip(), Instant::now());
@@ -163,9 +161,9 @@ impl LinkedClient {
         }
     }
 
-    /// Submits the operations that have arrived over this link. The catalog may submit only changes of listings.
+    /// Submits the operations received over this link. The catalog may submit only listing changes.
     async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
-        // Only frontends check the tokens of those who trade, so the catalog must not be able to submit trades.
+        // Only frontends check traders' tokens, so the catalog must not be able to submit trades.
         if self.who == Identity::Catalog
             && operations.iter().any(|operation| !matches!(operation, Operation::Listing(_)))
         {
@@ -175,9 +173,9 @@ impl LinkedClient {
         submit(&self.node, operations).await
     }
 
-    /// Executes the queries of a frontend, unless together they could return too many items.
+    /// Executes a frontend's queries, unless together they could return too many items.
     async fn read(&self, queries: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
-        // The catalog gets the stocks over its other link, and has no business with orders, baskets and accounts.
+        // The catalog gets the stocks over its other link, and needs no access to orders, baskets and accounts.
         if self.who != Identity::Frontend {
             return Err(ApiError::new(ErrorKind::Forbidden, format!("{} may not read over this link", self.who)));
         }

@@ -1,4 +1,4 @@
-//! JSON for a terminal: a line for each field of the outer objects, and for each item of their lists.
+//! Terminal-friendly JSON: one line per field of the outer objects and per item of their lists.
 
 use std::io::{self, Write};
 
@@ -9,7 +9,7 @@ use axum::{
 use serde::Serialize;
 use serde_json::{Serializer, ser::Formatter};
 
-/// Fields of objects get their own line down to this depth of nesting. Items of lists get one down to one level deeper.
+/// Object fields get their own line down to this nesting depth, and list items one level deeper.
 const DEPTH_MAX: usize = 3;
 
 /// A JSON response in which only the outer levels are broken into lines. Full pretty-printing would take ten lines for
@@ -36,7 +36,7 @@ impl<T: Serialize> IntoResponse for Outline<T> {
 /// A JSON formatter that starts a new, indented line for each field or item of the outer levels.
 #[derive(Default)]
 struct Lines {
-    /// The number of objects and lists that are open at the current position.
+    /// The current nesting depth.
     depth: usize,
 }
 

@@ -55,12 +55,12 @@ pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes 
     openapi::finish(routes.merge(health_routes(node)).merge(liveness()), "Stock bazaar: order replica, service", about)
 }
 
-/// The routes `/ping`, `/health` and `/readyz`, which both the service listener and the admin listener have.
+/// The `/ping`, `/health` and `/readyz` routes, shared by the service and admin listeners.
 pub fn health_routes(node: Arc<Node>) -> OpenApiRouter {
     OpenApiRouter::default().route("/ping", get(ping)).routes(routes!(health)).routes(routes!(ready)).with_state(node)
 }
 
-/// Rejects requests for another cluster. After a restore, the new cluster has the addresses of the old one.
+/// Rejects requests for another cluster. After a restore, the new cluster reuses the old addresses.
 fn check_cluster(node: &Node, request_headers: &HeaderMap) -> Result<(), ApiError> {
     match request_headers.get(headers::CLUSTER_ID) {
         Some(expected) if expected.as_bytes() != node.cluster_id().as_bytes() => {
@@ -189,8 +189,8 @@ async fn answer_trades(node: &Arc<Node>, request: Request) -> Result<Response, A
 }
 
 /// Checks a trade that requires a stock version. `named` is the cluster that the client sent with the version. After a
-/// restore, a version from the old cluster can stand for another price, so the trade is rejected unless the version is
-/// known to be from this cluster.
+/// restore, a version from the old cluster can refer to a different price, so the trade is rejected unless the version
+/// is known to be from this cluster.
 fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     let own = node.cluster_id();
     if is_own(named, Some(own)) {
@@ -200,8 +200,7 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorKind::WrongCluster, message))
 }
 
-/// Parses `body` as one trade or a batch, submits it, and builds the response. Frontends do not come this way; they use
-/// their links.
+/// Parses `body` as one trade or a batch, submits it, and builds the response. Frontends use their links instead.
 async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8]) -> Result<Response, ApiFailure> {
     // A batch needs no key in the header, but an invalid one is still an error.
     let key = idempotency_key(request_headers)?;
@@ -238,8 +237,8 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
     Ok(response)
 }
 
-/// Whether a request body is a batch, which it is if it has the field `orders`. This is decided before the body is
-/// parsed, so that errors describe the right form.
+/// Whether a request body is a batch, that is, has an `orders` field. This is decided before the body is parsed, so
+/// that errors describe the right form.
 fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     #[derive(Deserialize)]
     struct Fields {

@@ -1,8 +1,8 @@
 //! Detects a failed leader and starts an election before the election timeout (ADR 0007).
 //!
 //! A follower that has lost the leader says so in its status. If a majority has, the one with the newest log starts an
-//! election at once, with the same message as a leadership transfer. The election itself follows Raft's rules; only the
-//! wait is skipped.
+//! election immediately, with the same message as a leadership transfer. The election itself follows Raft's rules; only
+//! the wait is skipped.
 //!
 //! Raft's own timer starts all other elections. On slow disks, the detector holds that timer back until the current
 //! election has had time to finish.
@@ -27,7 +27,7 @@ use crate::{
     state_machine::adapter::OrderRaft,
 };
 
-/// The longest time between two checks of the leader.
+/// The maximum interval between leader checks.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// If a check runs this much later than planned, this process was paused. The leader's silence during the pause then
 /// proves nothing.
@@ -37,14 +37,14 @@ const CHECK_LATE: Duration = Duration::from_millis(80);
 const STATUS_WAIT: Duration = Duration::from_millis(20);
 
 /// How many disk syncs one step of an election may take before Raft's timer starts another election. At most four
-/// happen in a row: two on the candidate and two on a voter, because each may first wait for a sync that has already
-/// begun. The rest is room for slow ones.
+/// happen in a row: two on the candidate and two on a voter, because each may first wait for a sync already in
+/// progress. The rest is headroom for slow ones.
 const SYNCS_PER_ELECTION_STEP: u32 = 6;
 /// A voter waits this many more syncs for each voter with a higher id, so that they start elections one after the
-/// other. On slow disks, all their random timeouts are over by then, and they would otherwise split the vote.
+/// other. On slow disks, all their random timeouts have expired by then, and they would otherwise split the vote.
 const SYNCS_PER_RANK: u32 = 2;
 
-/// Orders the voters as candidates: first by the last entry of their logs, then by id. The highest one goes first.
+/// Orders the voters as candidates: first by last log entry, then by id. The highest one goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     last_log_id: Option<LogId>,
@@ -71,11 +71,11 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
     assert!(others.iter().all(|other| other.id != own.id), "a replica counts itself twice");
     if others.len() + 1 < voters / 2 + 1 {
         // Even with this replica, only a minority has lost the leader. The leader may be serving the others, and an
-        // election would depose it for nothing (Raft dissertation, section 9.6).
+        // election would depose it needlessly (Raft dissertation, section 9.6).
         ElectionAction::Wait
     } else if others.iter().any(|other| *other > own) {
-        // A voter with a newer log would refuse its vote (Raft paper, section 5.4.1). Between equal logs the id
-        // decides, because two candidates at once could split the vote.
+        // A voter with a newer log would deny its vote (Raft paper, section 5.4.1). Between equal logs the id breaks
+        // the tie, because two simultaneous candidates could split the vote.
         ElectionAction::Defer
     } else if others.len() + 2 < voters {
         // Besides the leader, another voter has not reported the loss, which takes at least five voters. That voter may
@@ -86,8 +86,8 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
     }
 }
 
-/// The ranks of the voters that report the loss of the leader that `vote` has elected. A voter whose status is unknown
-/// is assumed to still hear that leader.
+/// The ranks of the voters that report the loss of the leader elected by `vote`. A voter whose status is unknown is
+/// assumed to still hear from that leader.
 fn ranks_of_agreeing(losses: impl IntoIterator<Item = (RaftId, Option<LostLeader>)>, vote: Vote) -> Vec<Rank> {
     let rank = |(id, lost): (RaftId, Option<LostLeader>)| {
         Some(Rank { last_log_id: lost.filter(|lost| lost.vote == vote)?.last_log_id, id })
@@ -100,9 +100,9 @@ fn ranks_of_agreeing(losses: impl IntoIterator<Item = (RaftId, Option<LostLeader
 struct FollowedLeader {
     id: RaftId,
     vote: Vote,
-    /// The voters without the leader and this replica.
+    /// The voters other than the leader and this replica.
     others: Vec<RaftId>,
-    /// The number of all voters.
+    /// The total number of voters.
     voters: usize,
 }
 
@@ -136,10 +136,10 @@ pub struct Detector {
     /// The vote that elected the lost leader, once this replica has tried to replace that leader. It tries only once;
     /// if that fails, Raft's own timer starts the next election.
     campaigned_against: Option<Vote>,
-    /// Since when this replica has been waiting for the status of the remaining voters before it starts an election.
+    /// When this replica started waiting for the remaining voters' statuses before an election.
     waiting_since: Option<Instant>,
     /// In a new cluster, Raft's timer is held until this time, so that the replica with the highest id can go first. It
-    /// is cleared when the time has come or a leader is known.
+    /// is cleared when it expires or a leader is known.
     first_election_at: Option<Instant>,
 }
 
@@ -154,8 +154,8 @@ impl Detector {
     /// if that has changed, and may start an election. It also switches Raft's own election timer on or off.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let peers = Arc::clone(&self.peers);
-        // A pause of this process that goes unnoticed must be too short to look like a silent leader. So both intervals
-        // are limited to a fraction of the silence after which a leader counts as lost.
+        // An undetected process pause must be too short to look like a silent leader. So both intervals are limited to
+        // a fraction of the silence after which a leader counts as lost.
         let check_every = CHECK_EVERY.min(peers.leader_silence_max / 3);
         let late = CHECK_LATE.min(peers.leader_silence_max / 4);
         let mut ticks = ticks(check_every);
@@ -164,10 +164,10 @@ impl Detector {
                 // Subscribe before the check, or a change during it would be missed.
                 let changed = peers.changed.notified();
                 let began = Instant::now();
-                // Allow or forbid elections by Raft's timer first. `check_leader` may have to wait while Raft syncs a
+                // Enable or disable Raft's election timer first. `check_leader` may have to wait while Raft syncs a
                 // vote, and the timer could start an election meanwhile.
                 let may_time_out = self.may_time_out();
-                // Setting the switch wakes Raft, so set it only when it changes.
+                // Setting the flag wakes Raft, so set it only when it changes.
                 if self.raft.runtime_config().is_elect_enabled() != may_time_out {
                     self.raft.runtime_config().elect(may_time_out);
                 }
@@ -188,7 +188,7 @@ impl Detector {
                     () = sleep_until(deadline.into()) => {}
                 }
                 // If this round ends much later than planned, the process was suspended or starved, and heartbeats may
-                // wait unread in its sockets. Count the leader as just heard, so that it is not blamed for this pause.
+                // be unread in its sockets. Reset the leader's silence timer, so that it is not blamed for this pause.
                 let planned = deadline.min(began + check_every);
                 if planned.elapsed() > late {
                     peers.reset_silence();
@@ -203,15 +203,15 @@ impl Detector {
     fn may_time_out(&mut self) -> bool {
         let metrics = self.raft.metrics();
         let report = metrics.borrow_watched();
-        // End the wait for a new cluster's first election if its time is over or a leader is known.
+        // End the wait for a new cluster's first election if it has expired or a leader is known.
         self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
         let members = &report.membership_config;
         let slowest_needed = *self.peers.quorum_sync_time.lock();
         // `rank` is the number of voters with a higher id. Each of them gets its chance before this replica.
         let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
         let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
-        // On a narrow link, a large append can take longer than its leader goes on sending heartbeats. A successor
-        // would have to start the same transfer again.
+        // On a slow link, a large append can take longer than its leader keeps sending heartbeats. A successor would
+        // have to restart the transfer.
         let received_at = report.current_leader.and_then(|leader| self.peers.get(leader).state().partly_received_at());
         let is_receiving = received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max);
         !is_receiving
@@ -219,7 +219,7 @@ impl Detector {
             && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
     }
 
-    /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.
+    /// When the leader's last message arrived; `None` unless this replica follows a leader that it still hears from.
     fn leader_heard_at(&self) -> Option<Instant> {
         let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
         match self.peers.liveness(leader.id) {
@@ -229,7 +229,7 @@ impl Detector {
     }
 
     /// Checks whether this replica has lost its leader, and starts an election if a majority agrees and this replica is
-    /// the best candidate. Returns the loss, which the other replicas must be told, or `None` if there is none.
+    /// the best candidate. Returns the loss to report to the peers, or `None` if there is none.
     async fn check_leader(&mut self) -> Option<LostLeader> {
         let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
         let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
@@ -240,7 +240,7 @@ impl Detector {
         }
         let position = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
         let (vote, last_log_id) = position.await.ok()?;
-        // The vote has changed, so an election has started meanwhile. A second election would only disturb that one.
+        // The vote changed, so an election is already in progress. A second one would only disrupt it.
         if vote != leader.vote {
             return None;
         }
@@ -262,8 +262,8 @@ impl Detector {
             self.events.note(vote.leader_id.term, event);
             // Voters ignore an ordinary candidate shortly after a message from the leader (Raft dissertation, section
             // 4.2.3). The candidate of a leadership transfer is exempt (section 3.10), so this replica sends itself the
-            // message that the leader would have sent. It names no entry, because Raft would wait for the sync of that
-            // entry, and give up if the disk is slow. The sync of the vote covers the log anyway.
+            // message that the leader would have sent. It specifies no entry, because Raft would wait for the sync of
+            // that entry, and give up if the disk is slow. Syncing the vote covers the log anyway.
             let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, own, None)).await.ok()?;
         }
         Some(LostLeader { vote, last_log_id })

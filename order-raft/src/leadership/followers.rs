@@ -13,11 +13,11 @@ const SAMPLES_MAX: usize = 4_096;
 /// Silence of this length is reported as an event. Shorter silences are common on a busy machine.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
-/// A follower stopped responding, or responds again.
+/// A follower stopped or resumed responding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contact {
     Lost(RaftId),
-    /// The follower responds again, after a silence of this length.
+    /// The follower resumed responding after a silence of this length.
     Back(RaftId, Duration),
 }
 
@@ -38,7 +38,7 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Records the leader's last log index, from which the lags in time follow.
+    /// Records the leader's last log index, from which time lags are derived.
     pub fn sample(&mut self, last: u64, now: Instant) {
         // Only growth is recorded, so the samples are sorted by index, and each says when its index was first seen.
         if self.samples.back().is_none_or(|(index, _)| *index < last) {
@@ -56,7 +56,7 @@ impl Followers {
         let mut contacts = Vec::new();
         for &(id, has_replied) in followers {
             if has_replied {
-                // A return is news only if the loss was reported.
+                // Report a recovery only if the loss was reported.
                 if let Some(silence) = self.silent.remove(&id)
                     && silence.reported
                 {
@@ -78,17 +78,17 @@ impl Followers {
         self.silent.get(&follower).is_some_and(|silence| silence.reported)
     }
 
-    /// For how long, at least, a follower that has the log up to `matched` has been lacking an entry of this leader.
-    /// Zero if it lacks none.
+    /// A lower bound on how long a follower at `matched` has been missing one of this leader's entries. Zero if it is
+    /// caught up.
     pub fn lacks_for(&self, matched: Option<u64>, now: Instant) -> Duration {
-        // The first sample beyond `matched` says when the leader first had an entry that the follower lacks.
+        // The first sample beyond `matched` says when the leader first had an entry that the follower is missing.
         let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
         self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
     }
 
-    /// How far a follower lags in time: the age, in milliseconds, of the first entry that it lacks. The follower has
-    /// the log up to `matched`, and the leader up to `last`. Returns 0 if it lacks nothing, and `None` if that entry is
-    /// older than the samples.
+    /// A follower's time lag: the age, in milliseconds, of its first missing entry. The follower has the log up to
+    /// `matched`, and the leader up to `last`. Returns 0 if it is caught up, and `None` if that entry is older than the
+    /// samples.
     pub fn lag_ms(&self, matched: u64, last: u64, now: Instant) -> Option<u64> {
         if matched >= last {
             return Some(0);

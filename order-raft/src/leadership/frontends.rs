@@ -16,11 +16,11 @@ use crate::raft::types::RaftId;
 const SILENCE_MIN: Duration = Duration::from_millis(2 * HEALTH_CHECK_INTERVAL_MS_MAX);
 /// The wait before a transfer doubles with each transfer, up to this limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// After this time without a transfer, the wait returns to its minimum.
+/// After this time without a transfer, the wait resets to its minimum.
 const BACKOFF_RESET: Duration = Duration::from_secs(600);
-/// For this time, a replica that frontends could not reach is not preferred as the leader.
+/// How long a replica that frontends could not reach is avoided as leader.
 const AVOIDED_MIN: Duration = Duration::from_secs(600);
-/// The time for which a replica is avoided doubles whenever frontends again cannot reach it, up to this limit.
+/// The avoidance period doubles each time the replica is unreachable again, up to this limit.
 const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// Tracks contacts from frontends, and decides when a leader that none of them reaches should transfer leadership.
@@ -33,9 +33,9 @@ pub struct Frontends {
 /// What a leader needs to decide whether frontends can reach it, and which replicas they could not reach.
 #[derive(Debug)]
 struct Reachability {
-    /// When a frontend last contacted this replica, or when this replica last did not lead.
+    /// When a frontend last contacted this replica, or when this replica was last a non-leader.
     heard: Instant,
-    /// A leader transfers leadership after this time without a contact. Kept while another replica leads: otherwise,
+    /// A leader transfers leadership after this time without contact. Kept while another replica leads: otherwise,
     /// replicas that frontends reach only intermittently would keep passing leadership back and forth.
     silence: Duration,
     last_transfer: Option<Instant>,
@@ -53,7 +53,7 @@ struct Avoidance {
 }
 
 impl Frontends {
-    /// Starts as if a frontend had just been heard.
+    /// Starts as if a frontend had just made contact.
     pub(crate) fn new() -> Self {
         let state = Reachability {
             heard: Instant::now(),
@@ -84,11 +84,11 @@ impl Frontends {
     }
 
     /// The replica that this leader should transfer leadership to now, if any. That requires an offer from the replica,
-    /// and a long enough time in which no frontend has reached this leader. The call uses up the offer.
+    /// and a long enough time in which no frontend has reached this leader. The call consumes the offer.
     pub fn successor(&self, now: Instant) -> Option<RaftId> {
         let mut state = self.state.lock();
-        // Silence alone proves nothing: perhaps no frontend runs. An offer shows that one runs and reaches another
-        // replica. It is used once, because an old offer says nothing about the network now.
+        // Silence alone proves nothing: perhaps no frontend is running. An offer shows that one is running and reaches
+        // another replica. It is used once, because a stale offer says nothing about the network now.
         let offer = state.offer.take()?;
         if state.last_transfer.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
             state.silence = SILENCE_MIN;

@@ -7,13 +7,13 @@ use crate::raft::types::RaftId;
 
 /// A leader transfers leadership to the preferred replica only after that replica has been healthy for this long.
 const HEALTHY_MIN: Duration = Duration::from_secs(3);
-/// The required time of health doubles with each failed transfer, up to this limit.
+/// The required healthy period doubles with each failed transfer, up to this limit.
 const HEALTHY_MAX: Duration = Duration::from_secs(60);
 
 /// Decides when a leader transfers leadership to the replica that the configuration prefers.
 #[derive(Debug)]
 pub struct Preference {
-    /// The preferred replica, and since when it has been healthy.
+    /// The preferred replica, and when it became healthy.
     healthy: Option<(RaftId, Instant)>,
     /// How long the preferred replica must stay healthy before the next transfer.
     healthy_min: Duration,
@@ -30,8 +30,8 @@ impl Preference {
     /// enough, and the leader should then transfer leadership. Only a leader calls this, so a later call means that the
     /// transfer has failed, and the next wait is twice as long.
     pub fn update(&mut self, preferred: Option<RaftId>, now: Instant) -> Option<RaftId> {
-        // Any interruption restarts the wait. Otherwise a replica that crashes in a loop would get the leadership after
-        // each start, and take it down again.
+        // Any interruption restarts the wait. Otherwise a crash-looping replica would become leader after each restart
+        // and crash again.
         let Some(preferred) = preferred else {
             self.healthy = None;
             return None;
@@ -54,31 +54,31 @@ impl Preference {
     }
 }
 
-/// A leader transfers leadership to a follower that is closer to a quorum only after that has been so for this long.
-/// The time doubles with each transfer, up to [`BETTER_MAX`]. Otherwise the leadership would circle when it is the
-/// leader's own traffic that slows its links, because then every follower looks closer.
+/// A leader transfers leadership to a follower that is closer to a quorum only after the advantage has lasted for this
+/// long. The time doubles with each transfer, up to [`BETTER_MAX`]. Otherwise leadership would keep rotating when the
+/// leader's own traffic slows its links, because then every follower looks closer.
 const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
-/// After this time without a transfer, the wait returns to [`BETTER_MIN`].
+/// After this time without a transfer, the wait resets to [`BETTER_MIN`].
 const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
-/// The minimum by which a transfer must shorten the round trip to a quorum. A smaller gain is not worth an election.
+/// The minimum reduction in quorum round trip that justifies a transfer. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
 /// Decides when a leader transfers leadership to a follower that has a much shorter round trip to a quorum. It is kept
-/// from one term to the next, so that repeated transfers become rarer.
+/// across terms, so that repeated transfers become rarer.
 #[derive(Debug, Default)]
 pub struct Placement {
-    /// Since when a follower has been much closer to a quorum, without interruption.
+    /// The start of the uninterrupted period in which a follower has been much closer to a quorum.
     better_since: Option<Instant>,
     /// When this replica last decided to transfer leadership, and how long it had waited before that.
     moved: Option<(Instant, Duration)>,
-    /// The moving average of how late this process runs its timers.
+    /// The moving average of this process's timer lag.
     lateness: Duration,
 }
 
 impl Placement {
-    /// Records how late a timer of this process has fired. A busy process measures round trips as too long, and
-    /// [`Self::should_move`] allows for that.
+    /// Records how late a timer fired. A busy process overestimates round trips, and [`Self::should_move`] compensates
+    /// for that.
     pub fn note_lateness(&mut self, lateness: Duration) {
         self.lateness = (self.lateness * 7 + lateness) / 8;
     }
@@ -91,8 +91,8 @@ impl Placement {
     /// Whether the leader should transfer leadership now. `own` is its round trip to a quorum, and `theirs` is that of
     /// its best follower. The leader's must have been more than twice as long for some time.
     pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
-        // A busy leader measures round trips as too long, because a probe waits for its thread several times. Any
-        // successor would be as busy, so four times the lateness of the timers is added to the required gain.
+        // A busy leader overestimates round trips, because a probe waits for its thread several times. Any successor
+        // would be as busy, so four times the timer lag is added to the required gain.
         if own < theirs.saturating_mul(2).saturating_add(GAIN_MIN + self.lateness * 4) {
             self.interrupt();
             return false;

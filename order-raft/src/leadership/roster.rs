@@ -1,4 +1,4 @@
-//! The frontends that check the health of this replica. The list only informs operators; no decision depends on it.
+//! The frontends that check the health of this replica. The list is informational; no decision depends on it.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 /// The maximum number of frontends in the list. Further frontends are served as usual, but are not listed.
 const FRONTENDS_MAX: usize = 1_024;
-/// A frontend that has not been heard for this long is removed from the list.
+/// A frontend that has been silent for this long is removed from the list.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 /// The frontends that have recently checked this replica's health, by their public address.
@@ -34,7 +34,7 @@ impl Roster {
         Self { started, frontends: Mutex::default() }
     }
 
-    /// For how long this list has been kept. A short time explains why a frontend may still be missing from it.
+    /// The age of this list. A new list may still be missing frontends.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
@@ -57,8 +57,8 @@ impl Roster {
         frontends.insert(address, RosterEntry { first_heard, last_heard, state, round_trip });
     }
 
-    /// The frontends to show to an operator. A silent one is left out if a new address has appeared since it was last
-    /// heard, because a container that is started again usually gets another address.
+    /// The frontends to show to an operator. A silent one is omitted if a new address has appeared since it was last
+    /// seen, because a restarted container usually gets a new address.
     pub fn list(&self, now: Instant) -> Vec<FrontendLink> {
         let frontends = self.frontends.lock();
         let newest = frontends.values().map(|entry| entry.first_heard).max();

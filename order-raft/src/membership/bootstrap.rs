@@ -27,7 +27,7 @@ use crate::{
 /// What a replica must do for a [`BootstrapStep`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// The step was done before.
+    /// The step is already done.
     Nothing,
     /// Durably record this plan.
     Prepare(BootstrapPlan),
@@ -44,7 +44,7 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
         let text = format!("replica {id} {why}; run bazaar init again");
         Err(ApiError::new(ErrorKind::MembershipConflict, text))
     };
-    // A member never changes its cluster. A step of its own cluster succeeds, because `bazaar init` repeats steps whose
+    // A member never changes its cluster. A step of its own cluster succeeds, because `bazaar init` retries steps whose
     // response was lost.
     if let Some(own) = &identity.cluster_id {
         return if *own == plan.cluster_id {
@@ -59,8 +59,8 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
         return conflict("has a new data directory since the bootstrap began");
     }
     match (&identity.bootstrap_plan, step) {
-        // Two runs of `bazaar init` compete. Each needs all members, and a member agrees to one plan only, so at most
-        // one of them creates a cluster.
+        // Two runs of `bazaar init` are racing. Each needs all members, and a member agrees to one plan only, so at
+        // most one of them creates a cluster.
         (Some(own), _) if own != plan => conflict("agreed to bootstrap with a different plan"),
         (Some(_), BootstrapStep::Prepare(_)) => Ok(Action::Nothing),
         (None, BootstrapStep::Prepare(_)) => Ok(Action::Prepare(plan.clone())),
@@ -70,7 +70,7 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
     }
 }
 
-/// This replica's progress in a bootstrap. `bazaar init` reads it to start one, or to continue an interrupted one.
+/// This replica's progress in a bootstrap. `bazaar init` reads it to start one, or to resume an interrupted one.
 pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
@@ -99,19 +99,19 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
         log.append([Entry { log_id, payload: EntryPayload::Membership(membership) }], IOFlushed::noop()).await?;
         log.flushed().await?;
     }
-    // A restored log does not begin at index 0, so there only the first start shows that the cluster is new.
+    // A restored log does not start at index 0, so there only the first start shows that the cluster is new.
     Ok(identity.starts == 1 || log.bounds().last.is_some_and(|last| last.index == 0))
 }
 
-/// The members for the first entry of this replica's log. `None` if the replica has joined an existing cluster, because
-/// the leader then sends it the log.
+/// The members for the first entry of this replica's log. `None` if the replica joined an existing cluster, because the
+/// leader then sends it the log.
 fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
     // With `--bootstrap` or after a restore there is no plan. All members derive the same ids from the configuration.
     if identity.raft_id() == RaftId::initial(identity.replica_id) {
         return Some(initial_members(config));
     }
     let plan = identity.bootstrap_plan.as_ref()?;
-    // The replica agreed to a plan that was never carried out, and was then added to another cluster.
+    // The replica agreed to a plan that was never executed, and was then added to another cluster.
     if identity.cluster_id.as_ref() != Some(&plan.cluster_id) {
         return None;
     }

@@ -1,7 +1,7 @@
 //! Distinguishes a cluster's first start from a start after all its disks were lost (ADR 0027).
 //!
 //! A replica with an empty data directory cannot know whether a cluster has run at its address. The catalog and running
-//! frontends do know, and they name their cluster whenever they try to open a link.
+//! frontends do know, and they identify their cluster whenever they try to open a link.
 
 use std::{
     collections::BTreeMap,
@@ -13,14 +13,14 @@ use bazaar_protocol::{ReplicaId, internal::ClientHello};
 use bazaar_runtime::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
-/// How long a call is remembered. A process whose link is refused calls again within a second, so one that stays away
-/// for this long has stopped.
+/// How long a call is remembered. A process whose link is refused retries within a second, so one that is silent for
+/// this long has stopped.
 const FORGET_AFTER: Duration = Duration::from_secs(3);
 
-/// A request for a link.
+/// A link request.
 #[derive(Debug)]
 struct Call {
-    /// The cluster that the process has named.
+    /// The cluster that the process claimed.
     cluster: Option<String>,
     at: Instant,
 }
@@ -32,36 +32,36 @@ pub(crate) enum Claimant {
     Frontend,
 }
 
-/// Remembers which cluster the catalog and the frontends named when they last tried to open a link to this replica.
+/// Remembers which cluster the catalog and the frontends claimed when they last tried to open a link to this replica.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterClaims(Mutex<BTreeMap<Claimant, Call>>);
 
 impl ClusterClaims {
-    /// Records which cluster a request for a link names, whether the link is then accepted or not. `own` is this
-    /// replica's number; requests for another replica are ignored.
+    /// Records which cluster a link request claims, whether the link is then accepted or not. `own` is this replica's
+    /// number; requests for another replica are ignored.
     pub(crate) fn note(&self, request: &Request, own: ReplicaId) {
         let Ok(hello) = Hello::<ClientHello>::of_any_cluster(request, Identity::Replica(own)) else { return };
         let claimant = match hello.from {
             Identity::Catalog => Claimant::Catalog,
-            // A frontend that has just started names no cluster. Ignore it, or it would overwrite the record of a
-            // frontend that does name one.
+            // A frontend that has just started claims no cluster. Ignore it, or it would overwrite the record of a
+            // frontend that does claim one.
             Identity::Frontend if hello.cluster.is_some() => Claimant::Frontend,
             _ => return,
         };
         self.0.lock().insert(claimant, Call { cluster: hello.cluster, at: Instant::now() });
     }
 
-    /// Whether a process of this kind has asked for a link within the last few seconds.
+    /// Whether a process of this kind has requested a link within the last few seconds.
     pub(crate) fn hears(&self, claimant: Claimant) -> bool {
         self.0.lock().get(&claimant).is_some_and(|call| call.at.elapsed() < FORGET_AFTER)
     }
 
-    /// The cluster that a process of this kind has named within the last few seconds, if any.
+    /// The cluster that a process of this kind has claimed within the last few seconds, if any.
     pub(crate) fn expected_by(&self, claimant: Claimant) -> Option<String> {
         self.0.lock().get(&claimant).filter(|call| call.at.elapsed() < FORGET_AFTER)?.cluster.clone()
     }
 
-    /// The cluster that the catalog has recently named, or else the one that a frontend has.
+    /// The cluster recently claimed by the catalog, or else by a frontend.
     pub(crate) fn expected(&self) -> Option<String> {
         self.expected_by(Claimant::Catalog).or_else(|| self.expected_by(Claimant::Frontend))
     }

@@ -27,25 +27,25 @@ pub struct Identity {
     /// `None` until the replica has joined a cluster.
     pub cluster_id: Option<String>,
     pub replica_id: ReplicaId,
-    /// Tells this data directory from earlier ones of the same replica: see [`RaftId`].
+    /// Distinguishes this data directory from earlier ones of the same replica: see [`RaftId`].
     pub incarnation: u64,
-    /// How often a replica has started with this identity.
+    /// The number of starts with this identity.
     pub starts: u64,
     /// Whether the Raft log has been created. If so, a log without an owner means that the real one was lost.
     pub has_log: bool,
     /// The plan to which this replica agreed. The cluster starts when all members have agreed (ADR 0010).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_plan: Option<BootstrapPlan>,
-    /// Whether a repair has created this identity. The replica then asks the leader to add it, until it is a voter.
+    /// Whether a repair created this identity. The replica then asks the leader to add it, until it is a voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejoins: bool,
 }
 
 impl Identity {
-    /// Loads the identity from a data directory, checks it against the arguments, and counts the start.
+    /// Loads the identity from a data directory, checks it against the arguments, and increments the start count.
     ///
-    /// In a new directory it creates an identity. With `bootstrap`, the replica is a first member of that cluster.
-    /// Without, it must wait to join one, and gets a new incarnation, because a replica with the same number may have
+    /// In a new directory it creates an identity. With `bootstrap`, the replica is an initial member of that cluster.
+    /// Otherwise it must wait to join one, and gets a new incarnation, because a replica with the same number may have
     /// voted before.
     pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
@@ -55,9 +55,9 @@ impl Identity {
                 let found: Self = serde_json::from_slice(&bytes)
                     .map_err(|error| Fault::corrupt(format!("{} is corrupt: {error}", file.display())))?;
                 if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
-                    // Either the operator named the wrong directory, or a flipped bit makes the file name another
-                    // replica or cluster. The log has a second copy, which tells them apart. Only corruption may start a
-                    // repair: a mistyped option must not set aside the files of a healthy replica.
+                    // Either the operator passed the wrong directory, or a flipped bit makes the file name another
+                    // replica or cluster. The log has a second copy, which tells them apart. Only corruption may
+                    // trigger a repair: a mistyped option must not set aside the files of a healthy replica.
                     let is_confirmed = LogStore::owner_in(&data.join(LOG_DIRECTORY)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
                     });
@@ -67,9 +67,9 @@ impl Identity {
                     );
                     return Err(mismatch);
                 }
-                // The log is created only after the cluster is recorded, so a log without a cluster id means corruption,
-                // not a crash. If the replica waited to join like a new one, it could carry its log into another
-                // cluster.
+                // The log is created only after the cluster is recorded, so a log without a cluster id means
+                // corruption, not a crash. If the replica waited to join like a new one, it could carry its log into
+                // another cluster.
                 if found.cluster_id.is_none() && data.join(LOG_DIRECTORY).exists() {
                     bail!(Fault::corrupt(format!(
                         "{} names no cluster, but the replica has a Raft log",
@@ -82,12 +82,12 @@ impl Identity {
                 Self { starts, ..found }
             }
             // The directory has a log, a sync mark or a state, which are all created after the identity file. So that
-            // file was lost. Report corruption, because a new identity would not fit the log.
+            // file was lost. Report corruption, because a new identity would not match the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
                 bail!(Fault::corrupt(format!("{} is missing, but the replica has other files", file.display())))
             }
-            // A first start looks the same as a replaced disk. Only `--bootstrap` promises that this replica has never
-            // voted; without it, the replica takes an id that no cluster knows (ADR 0008).
+            // A first start looks the same as a replaced disk. Only `--bootstrap` guarantees that this replica has
+            // never voted; without it, the replica takes an id that no cluster knows (ADR 0008).
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
                 cluster_id: bootstrap.map(str::to_owned),
                 replica_id,
@@ -128,7 +128,7 @@ impl Identity {
             .save(data)
     }
 
-    /// Checks that this identity, read from the directory `data`, fits the options `--id` and `--bootstrap`.
+    /// Checks that this identity, read from the directory `data`, matches `--id` and `--bootstrap`.
     fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<()> {
         let data = data.display();
         if self.replica_id != replica_id {
@@ -154,12 +154,12 @@ impl Identity {
         }
     }
 
-    /// The identity in a data directory, if it can be read. Changes nothing.
+    /// The identity in a data directory, if it can be read. Read-only.
     pub fn peek(data: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(data.join(IDENTITY_FILE)).ok()?).ok()
     }
 
-    /// The id under which Raft knows this replica: its number and its incarnation.
+    /// This replica's Raft id: its number and incarnation.
     pub fn raft_id(&self) -> RaftId {
         RaftId { replica: self.replica_id, incarnation: self.incarnation }
     }
@@ -179,7 +179,7 @@ impl Identity {
         self.change(data, |identity| identity.has_log = true)
     }
 
-    /// Applies `change` and saves the identity. If saving fails, the identity in memory stays as it was.
+    /// Applies `change` and saves the identity. If saving fails, the in-memory identity is unchanged.
     fn change(&mut self, data: &Path, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut changed = self.clone();
         change(&mut changed);
@@ -196,15 +196,15 @@ impl Identity {
     }
 }
 
-/// A random incarnation of 48 bits. It is never 0, which is reserved for members that were started with `--bootstrap`
-/// or restored from a backup.
+/// A random 48-bit incarnation. It is never 0, which is reserved for members that were started with `--bootstrap` or
+/// restored from a backup.
 fn new_incarnation() -> u64 {
     let (random, _) = Uuid::new_v4().as_u64_pair();
     (random >> 16).max(1)
 }
 
-/// A unique id for a cluster that is restored from a backup. The id of a later restore is greater, so that no frontend
-/// goes back to an earlier one.
+/// A unique id for a cluster that is restored from a backup. Later restores get greater ids, so that no frontend
+/// reverts to an earlier one.
 pub fn new_cluster_id() -> String {
     let (_, random) = Uuid::new_v4().as_u64_pair();
     format!("{RESTORED_CLUSTER}{:011x}{:05x}", Timestamp::of(SystemTime::now()).millis(), random & 0xf_ffff)

@@ -1,4 +1,4 @@
-//! The requests with which a replica becomes a member. Replicas use them both before and after Raft has started.
+//! Requests for joining a cluster. Replicas use them both before and after Raft has started.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use bazaar_runtime::{ApiFailure, CallError, Caller, JsonResponse};
 use futures::{StreamExt, stream::FuturesUnordered};
 
 pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
-/// Pause between two requests to the other replicas.
+/// The interval between requests to the other replicas.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(250);
-/// How long a request to rejoin waits for its response. The leader continues the membership change after this timeout,
-/// and a later request finds it done.
+/// The timeout of a rejoin request. The leader continues the membership change after this timeout, and a later request
+/// finds it done.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Builds the response to a leader's [`JoinRequest`]. `own` is the cluster to which this replica now belongs. The
-/// request succeeds if it names that cluster, so the leader may repeat it.
+/// request succeeds if it specifies that cluster, so the leader may retry it.
 pub(crate) fn join_reply(
     id: ReplicaId,
     incarnation: u64,
@@ -38,20 +38,20 @@ pub(crate) fn join_reply(
 pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
     let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
     let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();
-    // Ask all at once, so that a replica that is down does not delay the request to the leader.
+    // Ask concurrently, so that a replica that is down does not delay the request to the leader.
     let mut replies = FuturesUnordered::new();
     for url in &urls {
         replies.push(caller.post_json(url, &request, ASK_TIMEOUT));
     }
     let mut obstacle =
         "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \
-                        recover' if most replicas are lost for good"
+                        recover' if most replicas are permanently lost"
             .to_owned();
     while let Some(reply) = replies.next().await {
         match reply {
             Ok(reply) => return Ok(reply),
             // The errors listed here come from replicas that cannot act as the leader; `NotFound` comes from one
-            // without data, which lacks this route. Any other error is the leader's reason, so show that.
+            // without data, which does not serve this route. Any other error is the leader's reason, so show that.
             Err(CallError::Api(error))
                 if !matches!(
                     error.kind,

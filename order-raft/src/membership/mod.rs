@@ -1,21 +1,21 @@
-//! Replica identity, and how the first members form a cluster.
+//! Replica identity and cluster bootstrap.
 //!
 //! Raft relies on each member to remember its votes and its entries. But a replica that starts with an empty data
 //! directory cannot know whether it is new, or whether its disk was replaced. If it simply took its old place, it could
-//! vote twice in one term, or help to elect a leader that lacks an acknowledged order.
+//! vote twice in one term, or help to elect a leader that is missing an acknowledged order.
 //!
 //! So a Raft id has two parts: the replica's number from the configuration, and an *incarnation* that belongs to the
-//! data directory. A new directory gets a random incarnation. To Raft it is a stranger, and it has no vote until a
-//! cluster makes it a member. Only the first members of a cluster that is started with `--bootstrap`, or restored from
-//! a backup, have the fixed incarnation 0.
+//! data directory. A new directory gets a random incarnation. To Raft it is an unknown node, with no vote until a
+//! cluster makes it a member. Only the initial members of a cluster that is started with `--bootstrap`, or restored
+//! from a backup, have the fixed incarnation 0.
 //!
 //! # The parts
 //!
 //! - [`identity`] stores the number, the incarnation and the cluster in the data directory.
 //! - [`bootstrap`] forms a new cluster, in the two steps that `bazaar init` sends.
-//! - `claims.rs` notes whether the catalog or a frontend remembers an earlier cluster at this address.
-//! - `joining.rs` has the requests with which a replica enters an existing cluster. The leader's side of a membership
-//!   change is in [`crate::node`].
+//! - `claims.rs` records whether the catalog or a frontend remembers an earlier cluster at this address.
+//! - `joining.rs` has the requests for joining an existing cluster. The leader's side of a membership change is in
+//!   [`crate::node`].
 //!
 //! # Example
 //!
@@ -43,15 +43,15 @@ use std::collections::BTreeSet;
 
 use crate::raft::types::{RaftId, StoredMembership};
 
-/// Whether `replicas` could elect a leader and commit entries. During a membership change, that takes a majority of the
-/// old voters and a majority of the new ones (Raft paper, section 6).
+/// Whether `replicas` could elect a leader and commit entries. During a membership change, that requires a majority of
+/// the old voters and a majority of the new ones (Raft paper, section 6).
 pub(crate) fn is_quorum(membership: &StoredMembership, replicas: &BTreeSet<RaftId>) -> bool {
     let sets = membership.membership().get_joint_config();
     !sets.is_empty() && sets.iter().all(|voters| voters.intersection(replicas).count() > voters.len() / 2)
 }
 
 /// The lowest value that a whole quorum stays at or below. For example, if three voters have round trips of 0, 5 and 80
-/// ms, the result is 5 ms. Returns `None` if the voters that have a value are no quorum.
+/// ms, the result is 5 ms. Returns `None` if the voters that have a value do not form a quorum.
 pub(crate) fn quorum_value<T: Ord + Copy>(
     membership: &StoredMembership,
     value: impl Fn(RaftId) -> Option<T>,

@@ -1,8 +1,8 @@
 //! Sends log entries and heartbeats, and records which of them a follower has acknowledged.
 //!
 //! Leases and reads depend on when a follower last accepted its leader, and they use our record of that (ADR 0018).
-//! openraft's own record lacks the promises about leases, and the replies to retried heartbeats. It only decides when
-//! openraft accepts writes and votes.
+//! openraft's own record lacks the lease promises and the replies to retried heartbeats. It only decides when openraft
+//! accepts writes and votes.
 //!
 //! openraft lets us merge and split its appends. But each result that we give it must be the follower's real reply to
 //! an append of the same stream.
@@ -30,16 +30,16 @@ use super::{
 };
 use crate::raft::types::{LogId, TypeConfig};
 
-/// The maximum number of appends that have been sent to one follower and still wait for their reply.
+/// The maximum number of in-flight appends per follower.
 pub(super) const PIPELINE_APPENDS_MAX: usize = 16;
-/// If no entries follow a commit for this long, the follower gets the commit index in an append of its own.
+/// If no entries follow a commit for this long, the follower gets the commit index in a separate append.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
-/// While trades go on, an append carries the commit index only once per this many bytes of entries. That is about fifty
-/// trades, which a follower applies in less time than its disk needs for a sync.
+/// Under load, an append carries the commit index only once per this many bytes of entries. That is about fifty trades,
+/// which a follower applies in less time than one fsync.
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
-/// The shortest pause before an unacknowledged heartbeat is retried. Reads that arrive meanwhile share the retry.
+/// The minimum delay before an unacknowledged heartbeat is retried. Reads that arrive meanwhile share the retry.
 const REPEAT_PAUSE_MIN: Duration = Duration::from_millis(5);
-/// How often one heartbeat is repeated at most. This limits the calls that wait for a follower whose Raft hangs.
+/// The maximum number of retries per heartbeat. This bounds the pending calls to a follower whose Raft hangs.
 const REPEATS_MAX: usize = 256;
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -56,8 +56,8 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Sends an append or a heartbeat at once. The returned future waits for the reply, and records it in the peer's
-    /// state.
+    /// Sends an append or a heartbeat immediately. The returned future waits for the reply, and records it in the
+    /// peer's state.
     pub(super) fn append(&self, request: Request) -> impl Future<Output = Result<Response, PeerError>> + use<> {
         let peers = Arc::clone(&self.peers);
         let peer = Arc::clone(&self.peer);
@@ -90,8 +90,8 @@ pub(super) fn replicate(
     first: Request,
     rest: impl Stream<Item = Request> + Send + Unpin,
 ) -> impl Stream<Item = AppendItem> + Send {
-    // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2). They share
-    // one link, so they arrive in order.
+    // Pipeline the appends without waiting for replies (Raft dissertation, section 10.2.2). They share one link, so
+    // they arrive in order.
     let replies =
         stream::once(future::ready(first)).chain(commit_in_steps(skip_empty_appends(rest))).map(move |request| {
             let previous = request.prev_log_id;
@@ -107,7 +107,7 @@ pub(super) fn replicate(
     pipeline(replies)
 }
 
-/// Sends a heartbeat, and returns the follower's reply to it. Repeats the heartbeat while that reply is on its way.
+/// Sends a heartbeat, and returns the follower's reply to it. Resends the heartbeat while that reply is pending.
 pub(super) async fn heartbeat(follower: Follower, request: Request) -> AppendItem {
     let matched = request.prev_log_id;
     let response = tokio::select! {
@@ -116,9 +116,9 @@ pub(super) async fn heartbeat(follower: Follower, request: Request) -> AppendIte
         never = repeat_heartbeat(&follower, request) => match never {},
     };
     match append_item(response, matched, matched)? {
-        // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower
-        // has lost that entry. Tell the follower, which then stops for a repair instead of voting. Raft gets a failed
-        // call, because it assumes that no follower loses an entry.
+        // A heartbeat identifies the last entry that the follower has acknowledged. So a conflict means that the
+        // follower has lost that entry. Tell the follower, which then stops for a repair instead of voting. Raft gets a
+        // failed call, because it assumes that no follower loses an entry.
         Err(AppendError::Conflict { log_id, .. }) => {
             follower.link.send(&ToPeer::Forgotten(log_id), None);
             Err(PeerError::Failed(format!("the follower has lost entry {}", log_id.index)).into())
@@ -127,11 +127,11 @@ pub(super) async fn heartbeat(follower: Follower, request: Request) -> AppendIte
     }
 }
 
-/// Sends the heartbeat `request` again after each heartbeat interval, and sooner if a read asks for one. The replies go
+/// Resends the heartbeat `request` after each heartbeat interval, and sooner if a read asks for one. The replies go
 /// into our record of acknowledgements, and Raft never sees them.
 ///
 /// Raft sends a follower no heartbeat until the previous one is acknowledged. Without the retries, a follower that is
-/// far away or is syncing its vote would take its leader for silent, and a read would need up to two round trips.
+/// far away or is syncing its vote would consider its leader silent, and a read would need up to two round trips.
 async fn repeat_heartbeat(follower: &Follower, request: Request) -> Infallible {
     let Follower { peers, link, .. } = follower;
     for _ in 0..REPEATS_MAX {
@@ -147,8 +147,8 @@ async fn repeat_heartbeat(follower: &Follower, request: Request) -> Infallible {
     future::pending().await
 }
 
-/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which
-/// can wait while trades go on. Raft needs no reply to them, because a reply acknowledges all earlier appends.
+/// Drops empty appends if another append follows soon. They only tell the follower the commit index, which can wait
+/// under load. Raft needs no reply to them, because a reply acknowledges all earlier appends.
 fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
     stream::unfold(input.fuse(), |mut input| async move {
         let mut request = input.next().await?;
@@ -165,7 +165,7 @@ fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl
 /// follower to apply an entry, and applying many entries together is much less work. Each heartbeat still carries the
 /// index, so the follower is never far behind.
 pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
-    // The bytes of commands that were sent since an append last carried the commit index.
+    // Command bytes sent since an append last carried the commit index.
     let mut untold_bytes = 0;
     appends.map(move |mut request| {
         untold_bytes += command_bytes(&request);
@@ -187,21 +187,21 @@ fn command_bytes(request: &Request) -> usize {
     bytes.sum()
 }
 
-/// The last entry that the follower is known to have once it accepts `request`. For an append without entries, that is
-/// the previous entry, up to which the logs then match (Raft paper, section 5.3).
+/// The last entry that the follower is known to have once it accepts `request`. For an empty append, that is the
+/// previous entry, up to which the logs then match (Raft paper, section 5.3).
 fn last_log_id(request: &Request) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-/// Checks the reply to an append before openraft sees it. `previous` is the entry before those of the append, and `last`
-/// is its last one. openraft trusts the entry that a reply names, so a reply that names another one fails the call.
+/// Checks the reply to an append before openraft sees it. `previous` is the entry preceding the append, and `last` is
+/// its last one. openraft trusts the entry in a reply, so a reply with any other one fails the call.
 pub fn append_item(response: Response, previous: Option<LogId>, last: Option<LogId>) -> AppendItem {
     let fits = match &response {
         // A follower stores all entries of an append or none.
         Ok(matched) => *matched == last,
-        // The follower lacks the entry `previous`. Raft tries again from an earlier one (Raft paper, section 5.3).
+        // The follower is missing the entry `previous`. Raft retries from an earlier one (Raft paper, section 5.3).
         Err(AppendError::Conflict { log_id, .. }) => Some(*log_id) == previous,
-        // The peer knows a later term. Raft steps down when it gets this result (section 5.1).
+        // The peer has seen a higher term. Raft steps down when it gets this result (section 5.1).
         Err(AppendError::HigherVote(_)) => true,
     };
     if fits {
@@ -234,7 +234,7 @@ fn pipeline(appends: impl Stream<Item: Future<Output = AppendItem>>) -> impl Str
             match ready!(appends.poll_next_unpin(context)) {
                 Some(reply) => in_flight.push_back(Box::pin(reply)),
                 None if in_flight.is_empty() => break,
-                // Raft has no more appends, but some replies are still to come.
+                // Raft has no more appends, but some replies are still pending.
                 None => return Poll::Pending,
             }
         }

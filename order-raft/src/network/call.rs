@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::messages::{PeerReply, ToPeer};
 use crate::raft::types::TypeConfig;
 
-/// Why a call to a peer has no result.
+/// Why a call to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PeerError {
     /// There is no link. The call was not sent.
@@ -24,15 +24,15 @@ pub(super) enum PeerError {
 impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {
-            // Raft pauses before it calls an unreachable peer again, but not after a single network error.
+            // Raft backs off before retrying an unreachable peer, but not after a single network error.
             PeerError::Unreachable(_) | PeerError::Failed(_) => Unreachable::new(&error).into(),
             PeerError::Closed => NetworkError::new(&error).into(),
         }
     }
 }
 
-/// Calls another replica over `link`. `make` builds the message from the address for its reply, and the message is sent
-/// at once. The returned future waits for the reply, or until the link closes.
+/// Calls another replica over `link`. `make` builds the message from its reply address, and the message is sent
+/// immediately. The returned future waits for the reply, or until the link closes.
 pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
     link: &LinkSender<ToPeer>,
     make: F,

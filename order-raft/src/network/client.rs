@@ -44,12 +44,12 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// Pause after a peer rejected a snapshot. Each attempt reads the whole snapshot, and the cause, such as a full disk,
+/// Backoff after a peer rejects a snapshot. Each attempt reads the whole snapshot, and the cause, such as a full disk,
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 
-/// A function that verifies the snapshot in a directory before it is sent, and may read all of it. The checksums of the
-/// transfer would not detect that the original is already corrupt.
+/// A function that verifies the snapshot in a directory before it is sent, and may read all of it. The transfer
+/// checksums would not detect that the original is already corrupt.
 type SnapshotCheck = Arc<dyn Fn(&Path) -> anyhow::Result<()> + Send + Sync>;
 
 /// Creates the clients with which openraft calls the other replicas. Clones share their links.
@@ -59,7 +59,7 @@ pub struct PeerNetwork {
     connector: Connector,
     check: SnapshotCheck,
     on_event: OnEvent,
-    /// How long to wait after a peer has rejected a snapshot, before Raft may send it again.
+    /// The backoff before Raft may resend a rejected snapshot.
     pub(super) rejected_snapshot_pause: Duration,
     /// The links to each peer. The references are weak, so the links close when their last user drops them.
     connections: Arc<Mutex<BTreeMap<RaftId, Weak<PeerLinks>>>>,
@@ -106,7 +106,7 @@ impl PeerNetwork {
     }
 
     /// Creates a client for the replica `target`, whose addresses are in `member`. The client sends its appends over
-    /// the link of the kind `appends`, and keeps both links to the replica open while it exists.
+    /// the `appends` link, and keeps both links to the replica open while it exists.
     fn client(&self, target: RaftId, member: &Member, appends: LinkKind) -> PeerClient {
         PeerClient {
             network: self.clone(),
@@ -118,8 +118,8 @@ impl PeerNetwork {
     }
 }
 
-/// Keeps one link to the peer at `address` open, by dialing again whenever the link closes or a dial fails. Publishes
-/// the result of each dial in the peer's record, and stores each status that the peer sends. Never returns.
+/// Keeps one link to the peer at `address` open, redialing whenever the link closes or a dial fails. Publishes the
+/// result of each dial in the peer's record, and stores each status that the peer sends. Never returns.
 async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHello, address: String) {
     let peer = peers.get(hello.to);
     let from = Identity::Replica(hello.from.replica);
@@ -145,7 +145,7 @@ async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHell
 impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = PeerClient;
 
-    /// Creates the client with which Raft sends log entries, snapshots and requests for votes to `target`.
+    /// Creates the client with which Raft sends log entries, snapshots and vote requests to `target`.
     async fn new_client(&mut self, target: RaftId, member: &Member) -> PeerClient {
         self.client(target, member, LinkKind::Bulk)
     }
@@ -168,8 +168,7 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// Returns the link of this kind if it is open. Otherwise waits for the next attempt to dial it, and returns that
-    /// result.
+    /// Returns the link of this kind if it is open. Otherwise waits for the next dial attempt and returns that result.
     async fn link(&self, kind: LinkKind) -> Result<LinkSender<ToPeer>, PeerError> {
         let mut dialed = self.peer.dialed(kind).subscribe();
         if let Some(link) = self.peer.link(kind) {
@@ -180,8 +179,8 @@ impl PeerClient {
         result.map_err(|failure| PeerError::Unreachable(failure.text))
     }
 
-    /// Returns a handle for sending appends to the peer. If the link for appends is closed, waits for the next attempt
-    /// to dial it, and fails if that attempt fails.
+    /// Returns a handle for sending appends to the peer. If the append link is closed, waits for the next dial attempt
+    /// and fails if that attempt fails.
     async fn follower(&self) -> Result<Follower, PeerError> {
         let link = self.link(self.appends).await?;
         Ok(Follower { peers: Arc::clone(&self.network.peers), peer: Arc::clone(&self.peer), link })
@@ -231,8 +230,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // In an idle cluster, the first request can take long. The link may close and reopen meanwhile, so wait
-            // for the request first, and only then take the link.
+            // In an idle cluster, the first request may not come for a long time. The link may close and reopen
+            // meanwhile, so wait for the request first, and only then take the link.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let follower = self.follower().await?;
             let results: BoxStream<'s, AppendItem> = match self.appends {
@@ -256,7 +255,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Ok(response)
     }
 
-    /// Asks the peer whether it would vote for this replica. Unlike a real vote, the question changes no term.
+    /// Asks the peer whether it would vote for this replica. Unlike a real vote, a pre-vote does not change the term.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -265,7 +264,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let link = self.link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::PreVote(request, caller)).await?;
         // Raft may now start the election, and syncs its own vote before it calls `vote`. Hold back the election timer
-        // already, or it could expire during that sync and start yet another election.
+        // now, or it could expire during that sync and start yet another election.
         if response.vote_granted {
             self.network.peers.note_voting();
         }
@@ -274,7 +273,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     /// Verifies a snapshot, sends it to a follower that needs purged entries, and waits until the follower has
     /// installed it. Raft aborts the transfer by completing `cancel`. If the snapshot is corrupt or rejected, the error
-    /// is returned only after a pause, which delays Raft's next attempt.
+    /// is returned only after a backoff, which delays Raft's next attempt.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -299,8 +298,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
         let sent = match checked {
-            // The check found the snapshot corrupt, so it is not sent. When Raft tries again, there is a new
-            // checkpoint, or this replica has transferred leadership.
+            // The check found the snapshot corrupt, so it is not sent. When Raft retries, there is a new checkpoint, or
+            // this replica has transferred leadership.
             Ok(Err(corruption)) => Err(PeerError::Failed(corruption.to_string())),
             _ => tokio::select! {
                 biased;
@@ -309,8 +308,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             },
         };
         drop(sending);
-        // The peer has rejected the snapshot, or the files cannot be read here. Tell the operator once, and do not read
-        // and send everything again right away.
+        // The peer rejected the snapshot, or the files cannot be read here. Notify the operator once, and back off
+        // before resending everything.
         if let Err(PeerError::Failed(why)) = &sent {
             let problem = format!("cannot send a snapshot to replica {}: {why}", to.replica);
             let is_new = peers.refusals.note(to, &problem);

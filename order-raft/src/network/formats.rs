@@ -18,7 +18,7 @@ use crate::raft::{
 pub struct AppendRequestFormat {
     /// The leader and its term.
     vote: VoteFormat,
-    /// The entry just before `entries`, which the follower must have. `None` at the beginning of the log.
+    /// The entry just before `entries`, which the follower must have. `None` at the start of the log.
     previous: Option<LogIdFormat>,
     entries: Vec<EntryFormat>,
     /// The last committed entry, if the leader reports it with this request.
@@ -52,13 +52,13 @@ impl HasFormat for AppendEntriesRequest<TypeConfig> {
 pub enum AppendResponseFormat {
     /// The follower has stored all entries of the request, so its log matches the leader's up to this entry.
     Stored(Option<LogIdFormat>),
-    /// The follower lacks the entry that the request names as the previous one.
+    /// The follower is missing the request's previous entry.
     Conflict {
         previous: LogIdFormat,
         /// A few entries of the follower's log, including its last one. They show the leader where to continue.
         hint: Option<Vec<LogIdFormat>>,
     },
-    /// The follower has this later vote, so the sender no longer leads.
+    /// The follower has this higher vote, so the sender no longer leads.
     HigherVote(VoteFormat),
 }
 
@@ -156,7 +156,7 @@ impl HasFormat for VoteResponse<TypeConfig> {
     }
 }
 
-/// A leader's announcement that another voter is to take over.
+/// A leader's announcement of its successor.
 #[derive(Serialize, Deserialize)]
 pub struct TransferRequestFormat {
     /// The leader and its term.
@@ -182,11 +182,11 @@ impl HasFormat for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// A replica's response to the announcement of a leadership transfer.
+/// A replica's response to a leadership transfer request.
 #[derive(Serialize, Deserialize)]
 pub enum TransferResponseFormat {
     Accepted,
-    /// The replica's vote is no longer the one that the request names.
+    /// The replica's vote no longer matches the one in the request.
     VoteChanged {
         expected: VoteFormat,
         actual: VoteFormat,
@@ -256,7 +256,7 @@ mod tests {
         codec::encode(&value.to_format())
     }
 
-    /// A round trip would still work after fields or variants have changed places. Old replicas and files would not.
+    /// A round trip would still work after fields or variants are reordered. Old replicas and files would not.
     #[test]
     fn the_bytes_of_votes_entries_and_their_messages_stay_the_same() {
         let id = RaftId { replica: 3, incarnation: 4 };

@@ -30,8 +30,7 @@ pub enum LinkKind {
     Bulk,
 }
 
-/// The details of the handshake between two replicas. The general handshake names only their numbers, so this adds
-/// their incarnations.
+/// Peer-specific handshake data. The general handshake carries only their numbers, so this adds their incarnations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
     pub from: RaftId,
@@ -46,8 +45,7 @@ impl Protocol for PeerHello {
     type Down = PeerStatus;
 }
 
-/// The part of a call that says where to send the reply. The reply is a `T`, or a text that says why the peer could not
-/// execute the call.
+/// A call's reply address. The reply is a `T`, or an error message if the peer could not execute the call.
 pub type PeerReply<T> = ReplyTo<Result<T, String>>;
 
 /// What a replica sends over a link that it has dialed.
@@ -68,12 +66,12 @@ pub enum ToPeer {
         PeerReply<Plain<TransferLeaderResponse<TypeConfig>>>,
     ),
     SnapshotBegin(Box<SnapshotOffer>, PeerReply<()>),
-    /// The next bytes of the snapshot's files, in the order of the offer. A chunk never spans two files.
+    /// The next bytes of the snapshot's files, in the offered order. A chunk never spans two files.
     SnapshotChunk(Bytes, PeerReply<()>),
     SnapshotEnd(PeerReply<Plain<SnapshotResponse<TypeConfig>>>),
     /// Tells the leader that a frontend reaches the sender but not the leader.
     OfferToLead,
-    /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
+    /// Tells a follower that it is missing this entry, which it previously acknowledged to the sender.
     Forgotten(#[serde(with = "formats")] LogId),
     /// The sender wants to leave for a repair, and asks whether the peer stays. The reply is false if the peer wants to
     /// leave too.
@@ -85,8 +83,8 @@ pub enum ToPeer {
 pub struct Appended {
     #[serde(with = "formats")]
     pub response: AppendResult<TypeConfig>,
-    /// For how much longer leases may last that earlier leaders granted with this follower's backing. A new leader must
-    /// wait for those leases to end (lease rule R4).
+    /// The remaining time of any leases that earlier leaders granted with this follower's backing. A new leader must
+    /// wait for those leases to expire (lease rule R4).
     pub earlier_leases: Duration,
 }
 
@@ -100,7 +98,7 @@ pub struct SnapshotOffer {
     pub files: Vec<SnapshotFile>,
 }
 
-/// What a replica tells the other replicas about itself, over each control link that it has accepted.
+/// The status that a replica reports to its peers over each control link that it has accepted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// The time on the sender's machine.
@@ -113,20 +111,20 @@ pub struct PeerStatus {
     pub room: Room,
     /// The round trip from the sender to a quorum; `None` if the sender reaches no quorum.
     pub quorum_round_trip: Option<Duration>,
-    /// How long the sender's disk needs for a sync.
+    /// The sender's fsync latency.
     pub sync_time: Duration,
-    /// The time since the sender's disk last completed a sync. Unlike `sync_time`, this shows a disk that hangs right now.
+    /// The time since the sender's disk last completed a sync. Unlike `sync_time`, this shows a currently hung disk.
     pub unsynced_for: Duration,
     /// The sender's term, if it leads and has committed an entry of that term.
     pub leads_term: Option<u64>,
-    /// The leader that the sender no longer hears; `None` if the sender has not lost its leader.
+    /// The leader that the sender no longer hears from; `None` if the sender has not lost its leader.
     pub lost_leader: Option<LostLeader>,
 }
 
-/// A voter no longer hears the leader that it follows. This is not a vote and promises nothing (ADR 0007).
+/// A voter no longer hears from its leader. This is not a vote and promises nothing (ADR 0007).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostLeader {
-    /// Names the leader and its term.
+    /// The leader and its term.
     #[serde(with = "formats")]
     pub vote: Vote,
     /// The end of the voter's log.

@@ -6,8 +6,8 @@
 //!
 //! # Links and messages
 //!
-//! Each replica dials each other member twice, and keeps both links open whoever leads. It sends its calls over the
-//! links that it has dialed, and responds over those that it has accepted:
+//! Each replica dials each other member twice, and keeps both links open regardless of who leads. It sends its calls
+//! over the links that it has dialed, and responds over those that it has accepted:
 //!
 //! ```text
 //!             control: votes, heartbeats   -->
@@ -16,13 +16,13 @@
 //!             <--  replies
 //! ```
 //!
-//! The [messages] are Raft's, in formats of our own, with two main additions:
+//! The [messages] are Raft's, in our own wire formats, with two main additions:
 //!
 //! - The replica that has accepted a control link sends its [status](messages::PeerStatus) over it, five times a second
-//!   and at once when it loses its leader. From the statuses, replicas learn each other's clocks and versions, whether
-//!   their orders agree, and whether a majority has lost the leader.
+//!   and immediately when it loses its leader. From the statuses, replicas learn each other's clocks and versions,
+//!   whether their orders agree, and whether a majority has lost the leader.
 //! - A leader grants the catalog a lease only as far as a quorum backs it. So each append asks the follower to back
-//!   leases for a certain time, and each reply says when the leases of earlier leaders end ([`Promises`]).
+//!   leases for a certain time, and each reply says when earlier leaders' leases expire ([`Promises`]).
 //!
 //! # The parts
 //!
@@ -33,11 +33,12 @@
 //!
 //! # Invariants
 //!
-//! - An acknowledgement counts from the time at which its own message was sent. So a leader never believes that a
+//! - An acknowledgement counts from the send time of the acknowledged message. So a leader never believes that a
 //!   follower has accepted it more recently than it has.
 //! - A follower records its promise before Raft sees the append, so it never acknowledges a lease that it does not know
 //!   of.
-//! - A replica accepts only links that name its own incarnation. With a new disk, it cannot vote in its old name.
+//! - A replica accepts only links addressed to its own incarnation. With a new disk, it cannot vote under its old
+//!   identity.
 //! - Raft sees a received snapshot only when all its files are complete, synced and verified.
 //!
 //! # Example: one append

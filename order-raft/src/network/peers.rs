@@ -18,13 +18,13 @@ use super::{
 use crate::raft::{ports::ConfiguredPorts, problems::Problems, types::RaftId};
 
 /// A follower still counts as restoring for this long after it has installed a snapshot. The control link needs that
-/// time to recover from the congestion of the transfer.
+/// time to recover from the congestion caused by the transfer.
 const AFTER_SNAPSHOT: Duration = Duration::from_secs(5);
-/// A timeout for a peer includes this many round trips, because TCP needs several to repair a loss or to widen its
+/// A peer timeout includes this many round trips, because TCP needs several to recover from packet loss or to grow its
 /// window.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
-/// A timeout for a peer includes this many syncs of its disk. Taking over the leadership needs the most: the peer's
-/// vote, that of another voter, and the first entry, each of which may wait for a sync that has already begun.
+/// A peer timeout includes this many syncs of its disk. A leadership transfer needs the most: the peer's vote, another
+/// voter's, and the first entry, each of which may wait for a sync already in progress.
 const SYNCS_PER_TIMEOUT: u32 = 6;
 
 /// What this replica knows about all its peers, and the measurements that it reports to them. All tasks of the replica
@@ -36,35 +36,34 @@ pub struct Peers {
     pub(crate) ports: ConfiguredPorts,
     /// One entry per Raft id that was ever a member. It stays small: replicas are rarely replaced.
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
-    /// Notified whenever a peer has acknowledged an append or a heartbeat.
+    /// Notified whenever a peer acknowledges an append or a heartbeat.
     pub(crate) acknowledged: Notify,
-    /// Notified whenever the leader needs a new acknowledgement at once, such as for a read.
+    /// Notified whenever the leader needs a new acknowledgement immediately, such as for a read.
     pub(crate) heartbeat_wanted: Notify,
     /// Notified whenever a status arrives, a link closes, a dial fails, an election makes progress, or this replica's
     /// role changes.
     pub(crate) changed: Notify,
-    /// For each peer that rejects this replica's snapshots, the reason of the last rejection.
+    /// For each peer that rejects this replica's snapshots, the reason for the last rejection.
     pub(super) refusals: Problems<RaftId>,
     pub(crate) clock: Clock,
     pub(crate) promises: Mutex<Promises>,
-    /// The term in which this leader grants shortened leases, and their length. In any other term, appends ask for the
-    /// whole TTL.
+    /// The term in which this leader grants shortened leases, and their duration. In any other term, appends request
+    /// the full TTL.
     pub(crate) short_lease: Mutex<Option<(u64, Duration)>>,
     /// The round trip from this replica to a quorum; `None` if it reaches no quorum.
     pub(crate) quorum_round_trip: Mutex<Option<Duration>>,
-    /// How long the disk of this replica needs for a sync.
+    /// This replica's fsync latency.
     pub(crate) sync_time: Mutex<Duration>,
-    /// The time since that disk last completed a sync.
+    /// The time since this replica's disk last completed a sync.
     pub(crate) unsynced_for: Mutex<Duration>,
-    /// How long a quorum needs for a sync: the time of the slowest disk in the fastest quorum, and at least that of
-    /// this replica's disk.
+    /// A quorum's fsync latency: that of the slowest disk in the fastest quorum, and at least this replica's own.
     pub(crate) quorum_sync_time: Mutex<Duration>,
     /// When this replica last took part in an election, or got an append from any leader. [`Self::reset_silence`] does
     /// not change this time, because repeated pauses of this process would otherwise prevent all elections.
     pub(crate) progress_at: Mutex<Option<Instant>>,
     /// This replica's term, if it leads and has committed an entry of that term.
     pub(crate) leads_term: Mutex<Option<u64>>,
-    /// The leader that this replica no longer hears, if any. Each change is sent to the peers at once.
+    /// The leader that this replica no longer hears from, if any. Each change is sent to the peers immediately.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
     /// A leader that has sent nothing for this long counts as silent.
@@ -79,16 +78,16 @@ pub enum Liveness {
     /// replica.
     Unknown,
     Heard,
-    /// Nothing has arrived for too long, so the leader hangs, has lost power, or is cut off. A fault of this replica's
-    /// own network looks the same.
+    /// Nothing has arrived for too long, so the leader is hung, has lost power, or is partitioned. A fault in this
+    /// replica's own network looks the same.
     Silent,
-    /// The leader has closed its links, and its machine says that nothing listens on its port.
+    /// The leader closed its links, and its port refuses connections.
     Exited,
 }
 
 impl Peers {
-    /// Creates the record of the replica `own`, which belongs to the cluster with the id `cluster`. It knows no peer
-    /// yet.
+    /// Creates the record of the replica `own`, which belongs to the cluster with the id `cluster`. It starts with no
+    /// peers.
     pub fn new(own: RaftId, cluster: String, config: &ClusterConfig, clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             own,
@@ -120,8 +119,8 @@ impl Peers {
         Arc::clone(self.peers.lock().entry(id).or_default())
     }
 
-    /// Why the last attempt to connect to the peer `id` failed, as a sentence that includes the peer's address. `None`
-    /// if that attempt succeeded, or none has ended yet.
+    /// Why the last attempt to connect to the peer `id` failed, as a message that includes the peer's address. `None`
+    /// if that attempt succeeded, or none has finished yet.
     pub fn failure(&self, id: RaftId) -> Option<String> {
         match &*self.get(id).dialed(LinkKind::Control).borrow() {
             Some(Err(failure)) => Some(failure.text.clone()),
@@ -134,16 +133,17 @@ impl Peers {
         self.refusals.get(&id)
     }
 
-    /// The length of lease that an append of `term` asks the follower to back, counted from when the append is sent.
+    /// The lease duration that an append of `term` asks the follower to back, counted from when the append is sent.
     pub(crate) fn lease(&self, term: u64) -> Duration {
         match *self.short_lease.lock() {
-            // The leader has chosen a shorter lease for this very term.
+            // The leader chose a shorter lease for this term.
             Some((known, lease)) if known == term => lease,
             _ => self.leases.ttl(),
         }
     }
 
-    /// Judges whether `leader` is alive, from when this follower last heard it and from the state of their links.
+    /// Determines whether `leader` is alive, from when this follower last heard from it and from the state of their
+    /// links.
     pub fn liveness(&self, leader: RaftId) -> Liveness {
         let peer = self.get(leader);
         let is_refused = matches!(
@@ -169,7 +169,7 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
-    /// Counts every leader that was heard before as heard just now. Called after this process was suspended: it has not
+    /// Resets the silence timer of every leader heard from so far. Called after this process was suspended: it has not
     /// read the messages that arrived meanwhile, so the silence says nothing about the leader.
     pub fn reset_silence(&self) {
         for peer in self.peers.lock().values() {
@@ -180,11 +180,11 @@ impl Peers {
     }
 }
 
-/// Why a dial has failed.
+/// Why a dial failed.
 #[derive(Debug, Clone)]
 pub(super) struct DialFailure {
     pub(super) error: CallError,
-    /// The failure as a sentence for operators, with the peer's number and address.
+    /// An operator-facing error message, with the peer's number and address.
     pub(super) text: String,
 }
 
@@ -208,8 +208,8 @@ pub(crate) struct Acknowledged {
     pub(crate) received: Instant,
     /// Until when the leader may count on this peer for a lease (lease rule R1: a quorum backs every grant).
     pub(crate) lease_end: Instant,
-    /// For how long after `received` leases may last that earlier leaders granted with this peer's backing. A new
-    /// leader must wait for those leases to end (lease rule R4).
+    /// The remaining time, as of `received`, of any leases that earlier leaders granted with this peer's backing. A new
+    /// leader must wait for those leases to expire (lease rule R4).
     pub(crate) earlier_leases: Duration,
 }
 
@@ -226,7 +226,7 @@ pub(crate) struct PeerState {
     // The rest is what a leader knows about a follower, beyond what Raft knows.
     /// The newest append or heartbeat that the follower has accepted; `None` before the first one.
     acknowledged: Option<Acknowledged>,
-    /// The number of snapshots that are being sent to the follower.
+    /// The number of in-flight snapshots to the follower.
     pub(super) snapshots: usize,
     /// When the follower last installed a snapshot from this replica.
     pub(super) installed_at: Option<Instant>,
@@ -236,8 +236,8 @@ impl PeerState {
     /// When this replica last received an append from the peer, or a part of one. Before the first append, it is when
     /// the peer first connected. `None` if the peer has never connected.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
-        // On a narrow link, one append can take minutes, and it crowds out the heartbeats. So the arrival of a part of
-        // a message counts too.
+        // On a slow link, one append can take minutes and starve the heartbeats. So a partially received message counts
+        // too.
         self.heard_at.max(self.partly_received_at())
     }
 
@@ -258,7 +258,7 @@ impl PeerState {
 
     /// Records that the follower has accepted a message, unless it has already accepted one that was sent later.
     pub(super) fn acknowledge(&mut self, ack: Acknowledged) {
-        // Appends and heartbeats use different links, so their replies can overtake each other.
+        // Appends and heartbeats use different links, so their replies can arrive out of order.
         if self.acknowledged.is_none_or(|known| (known.term, known.sent) < (ack.term, ack.sent)) {
             self.acknowledged = Some(ack);
         }
@@ -270,19 +270,18 @@ impl Peer {
         self.state.lock()
     }
 
-    /// The channel that holds the result of the last attempt to dial the link of this `kind` to the peer.
+    /// The channel holding the last dial result for the link of this `kind`.
     pub(super) fn dialed(&self, kind: LinkKind) -> &watch::Sender<Dialed> {
         &self.dialed[kind as usize]
     }
 
     /// The link that this replica has dialed, if it is open.
     pub(crate) fn link(&self, kind: LinkKind) -> Option<LinkSender<ToPeer>> {
-        // There is no link if no dial has ended yet, if the last dial failed, or if its link has closed since.
+        // There is no link if no dial has finished yet, if the last dial failed, or if its link has closed since.
         self.dialed(kind).borrow().as_ref()?.as_ref().ok().filter(|link| link.is_open()).cloned()
     }
 
-    /// The peer's last status; `None` if the control link is closed or silent, because the status may then be out of
-    /// date.
+    /// The peer's last status; `None` if the control link is closed or silent, because the status may then be stale.
     pub(crate) fn status(&self) -> Option<PeerStatus> {
         self.read_status(PeerStatus::clone)
     }

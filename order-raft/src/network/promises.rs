@@ -1,18 +1,17 @@
-//! Remembers for how long this replica backs the leases of each leader. This module does no I/O.
+//! Tracks how long this replica backs each leader's leases. This module does no I/O.
 //!
 //! When a follower acknowledges an append, it *promises* to back the leader's leases for the time that the append
-//! names. A leader grants a lease only as far as a quorum has promised (rule R1 in `docs/internals/leases.md`).
+//! specifies. A leader grants a lease only as far as a quorum has promised (rule R1 in `docs/internals/leases.md`).
 //!
-//! A new leader must wait until the leases of all earlier leaders have ended (rule R4). Any two quorums overlap, so it
-//! learns that time by asking a quorum for its promises. This is usually sooner than a whole TTL after the election,
+//! A new leader must wait until the leases of all earlier leaders have expired (rule R4). Any two quorums overlap, so
+//! it learns that time by asking a quorum for its promises. This is usually sooner than a full TTL after the election,
 //! because the old leases were already running out while the failure was detected. `tests/model` checks these rules.
 
 use std::time::Duration;
 
 use bazaar_protocol::{MonotonicTime, config::LeaseConfig};
 
-/// The times until which this replica has promised to back the leases of leaders. All of them include the margin for
-/// clock drift.
+/// The expiry times of this replica's lease promises. All of them include the margin for clock drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Promises {
     config: LeaseConfig,
@@ -25,8 +24,8 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// Creates the record of a process that started at `started`. Promises are not stored on disk, so it assumes the
-    /// worst: that the previous process promised a whole TTL just before that moment.
+    /// Creates the record of a process that started at `started`. Promises are not persisted, so it assumes the worst:
+    /// that the previous process promised a full TTL just before that moment.
     pub fn new(config: LeaseConfig, started: MonotonicTime) -> Self {
         let earlier_end = started.plus(config.granted(config.ttl()));
         Self { config, term: 0, current_end: MonotonicTime::ZERO, earlier_end }
@@ -53,8 +52,8 @@ impl Promises {
         is_newest
     }
 
-    /// For how much longer this replica's promises to the leaders before `term` last. The result is final only once
-    /// Raft has accepted `term` on this replica, and so rejects earlier leaders.
+    /// The remaining time of this replica's promises to leaders before `term`. The result is final only once Raft has
+    /// accepted `term` on this replica, and so rejects earlier leaders.
     pub fn remaining_before(&mut self, term: u64, now: MonotonicTime) -> Duration {
         self.enter(term);
         self.earlier_end.since(now)

@@ -15,7 +15,7 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// The calls that a replica accepts from its peers. If a call fails, the calling peer receives the text of the error.
+/// The calls that a replica accepts from its peers. If a call fails, the calling peer receives the error message.
 /// openraft's `Raft` implements this trait, and tests use a fake.
 pub trait RaftPeer: Clone + Send + Sync + 'static {
     /// Handles log entries or a heartbeat. Calls start in the order in which the leader sent them.
@@ -39,8 +39,8 @@ pub trait RaftPeer: Clone + Send + Sync + 'static {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> impl Future<Output = Result<TransferLeaderResponse<TypeConfig>>> + Send;
 
-    /// Installs a snapshot that is complete, verified and durable. The directory is deleted afterwards, so files to keep
-    /// must be moved out of it.
+    /// Installs a snapshot that is complete, verified and durable. The directory is deleted afterwards, so files to
+    /// keep must be moved out of it.
     fn install(
         &self,
         vote: Vote,

@@ -54,7 +54,7 @@ use crate::{
 
 /// The maximum number of links that a replica accepts at a time. Each peer needs two.
 pub(super) const LINKS_MAX: usize = 64;
-/// The maximum number of calls from one link that are executed at the same time. Further calls wait unread.
+/// The maximum number of concurrent calls per link. Further calls wait unread.
 pub(super) const CALLS_IN_FLIGHT_MAX: usize = 64;
 /// How often a replica sends its status over a control link. The link sends its pings just as often.
 const STATUS_EVERY: Duration = Duration::from_millis(200);
@@ -69,7 +69,7 @@ pub struct PeerServerConfig<P> {
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     /// Called when the leader shows that this replica's log has lost an entry. The function must stop the replica.
     pub on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
-    /// The directory for received snapshots. It must be on the file system of the state that they replace.
+    /// The directory for received snapshots. It must be on the same file system as the state that they replace.
     pub incoming: PathBuf,
     pub on_event: OnEvent,
 }
@@ -94,7 +94,7 @@ struct Server<P> {
 }
 
 /// Accepts links from the other replicas on `listener`, and executes their calls, until `shutdown`. First deletes any
-/// incomplete snapshots that an earlier process has left behind.
+/// incomplete snapshots left by an earlier process.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
     let PeerServerConfig { peer, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
     let incoming = IncomingRoot::new(incoming);
@@ -122,11 +122,10 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
     links.wait().await;
 }
 
-/// Deletes the incomplete snapshots that an earlier process has left in the directory `incoming`. A failure is only
-/// logged.
+/// Deletes the incomplete snapshots left by an earlier process in the directory `incoming`. A failure is only logged.
 async fn clear(incoming: IncomingRoot) {
     let cleared = tokio::task::spawn_blocking(move || incoming.clear()).await.map_err(io::Error::other);
-    // The outer error is a failure of the blocking task, and the inner one is a failure of the deletion.
+    // The outer error comes from the blocking task, the inner one from the deletion.
     if let Err(error) = cleared.and_then(|cleared| cleared) {
         tracing::error!(%error, "cannot clear the directory for received snapshots");
     }
@@ -141,8 +140,7 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
     if hello.from != Identity::Replica(from.replica) {
         return Err(ApiFailure::new(ErrorKind::Forbidden, format!("{} is not replica {from}", hello.from)));
     }
-    // A replica with a new disk has the address of the old one, but must not vote or acknowledge in its name (ADR
-    // 0008).
+    // A replica with a new disk keeps its address, but must not vote or acknowledge under its old identity (ADR 0008).
     if to != *own {
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("wrong replica: this is {own}, not {to}")));
     }
@@ -167,9 +165,9 @@ fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: PeerReply<T>, resu
 }
 
 impl<P: RaftPeer> Server<P> {
-    /// Executes the calls that the replica `from` sends over `link`, until the link closes. Calls start in the order in
-    /// which they arrive, and run concurrently, but the steps of a snapshot run one at a time. Over a control link,
-    /// this replica also sends its own status: periodically, and at once when it loses or regains its leader.
+    /// Executes the calls that the replica `from` sends over `link`, until the link closes. Calls start in arrival
+    /// order and run concurrently, but the steps of a snapshot run one at a time. Over a control link, this replica
+    /// also sends its own status: periodically, and immediately when it loses or regains its leader.
     async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, kind: LinkKind) {
         let sender = link.sender();
         let mut calls = FuturesOrdered::new();
@@ -237,14 +235,14 @@ impl<P: RaftPeer> Server<P> {
         }
     }
 
-    /// Lets Raft handle a vote request, and records the response as an event unless it repeats a recent one.
+    /// Lets Raft handle a vote request, and records the response as an event unless it duplicates a recent one.
     async fn vote(&self, request: VoteRequest<TypeConfig>, ballot: Ballot) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
         let response = if ballot == Ballot::PreVote {
             self.peer.pre_vote(asked).await?
         } else {
             // `note_voting` holds back this replica's election timer. It is called before and after Raft syncs the vote
-            // to disk, because on a slow disk the timer could otherwise start a rival election during the sync.
+            // to disk, because on a slow disk the timer could otherwise start a competing election during the sync.
             self.peers.note_voting();
             self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
         };
@@ -256,8 +254,8 @@ impl<P: RaftPeer> Server<P> {
     }
 
     /// Handles log entries or a heartbeat from the leader `from`. Records that the leader is alive, promises to back
-    /// its leases for the time `lease`, and passes the request to Raft. Returns Raft's response, and for how much
-    /// longer the leases of earlier leaders may last.
+    /// its leases for the time `lease`, and passes the request to Raft. Returns Raft's response and the remaining time
+    /// of earlier leaders' leases.
     async fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -274,9 +272,9 @@ impl<P: RaftPeer> Server<P> {
         if let Some(committed) = request.leader_commit {
             self.condition.heard_commit(committed.index);
         }
-        // Reject new entries while the disk is full, because a failed write would end the process. This replica still
-        // votes and hears heartbeats, and catches up when it has room. The exception is the blank entry that starts a
-        // term, because a new leader cannot even serve reads until that entry is committed.
+        // Reject new entries while the disk is full, because a failed write would terminate the process. This replica
+        // still votes and receives heartbeats, and catches up when it has space. The exception is the blank entry that
+        // starts a term, because a new leader cannot even serve reads until that entry is committed.
         let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
         if !request.entries.is_empty() && !begins_term && *self.condition.room.lock() == Room::Exhausted {
             return Err(anyhow!("its disk is full"));
@@ -288,18 +286,18 @@ impl<P: RaftPeer> Server<P> {
         Ok(Appended { response, earlier_leases })
     }
 
-    /// Stops this replica for a repair, because it has lost an entry that it had acknowledged (ADR 0014). The leader
-    /// may have counted that acknowledgement for a commit. If this replica kept its vote, it could elect a leader that
-    /// lacks the entry too, which breaks Leader Completeness (Raft paper, section 5.4.3).
+    /// Stops this replica for a repair, because it lost an entry that it had acknowledged (ADR 0014). The leader may
+    /// have counted that acknowledgement for a commit. If this replica kept its vote, it could elect a leader that is
+    /// missing the entry too, which violates Leader Completeness (Raft paper, section 5.4.3).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
         (self.on_forgotten)(Fault::corrupt(format!(
-            "its log lacks entry {}, which it has acknowledged to replica {}: the data directory is an old copy, or the \
-             disk has lost writes",
+            "its log is missing entry {}, which it has acknowledged to replica {}: the data directory is an old copy, \
+             or the disk has lost writes",
             entry.index, leader.replica
         )));
     }
 
-    /// Runs file operations on a blocking thread; an error names the directory for received snapshots.
+    /// Runs file operations on a blocking thread; an error includes the directory for received snapshots.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -309,8 +307,8 @@ impl<P: RaftPeer> Server<P> {
     }
 
     /// Handles one step of a snapshot transfer: the offer, a chunk, or the end (InstallSnapshot in the Raft paper,
-    /// section 7). Returns the incomplete snapshot if more steps are to come. After an error the snapshot is dropped,
-    /// which deletes its files.
+    /// section 7). Returns the incomplete snapshot if more steps follow. After an error the snapshot is dropped, which
+    /// deletes its files.
     async fn receive_snapshot(
         &self,
         step: ToPeer,
@@ -349,7 +347,7 @@ impl<P: RaftPeer> Server<P> {
     }
 
     /// Completes the transfer of a snapshot from the leader `from`: syncs and verifies the files, and hands them to
-    /// Raft. Records an event if the snapshot has advanced this replica's state.
+    /// Raft. Records an event if the snapshot advanced this replica's state.
     async fn install(&self, snapshot: IncomingSnapshot, from: RaftId) -> Result<SnapshotResponse<TypeConfig>> {
         let received = self.run_blocking(move || snapshot.finish()).await?;
         let _installing = self.condition.installing.lock().await;
@@ -359,7 +357,7 @@ impl<P: RaftPeer> Server<P> {
         // Note the last applied entry now, so that the check below records no event for such a snapshot.
         let applied = self.condition.state.summary().position.last_applied;
         let response = received.install(self.peer.clone()).await?;
-        // The transfer has succeeded, so forget why earlier snapshots from this leader were rejected.
+        // The transfer succeeded, so forget why earlier snapshots from this leader were rejected.
         self.refusals.end(&from);
         if response.vote.leader_id.term == term && applied < covers {
             (self.on_event)(term, event);

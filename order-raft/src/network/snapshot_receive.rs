@@ -39,7 +39,7 @@ impl IncomingRoot {
         &self.path
     }
 
-    /// Deletes the incomplete snapshots of an earlier process. Blocks.
+    /// Deletes incomplete snapshots left by an earlier process. Blocks.
     pub(super) fn clear(&self) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
         for entry in fs::read_dir(&self.path)? {
@@ -51,7 +51,7 @@ impl IncomingRoot {
         Ok(())
     }
 
-    /// Creates an empty directory with a new name, for the files of one incoming snapshot.
+    /// Creates an empty, uniquely named directory for the files of one incoming snapshot.
     fn new_directory(&self) -> io::Result<IncomingDirectory> {
         let path = self.path.join(format!("{PREFIX}{}", self.next.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&self.path)?;
@@ -84,26 +84,26 @@ pub struct IncomingSnapshot {
     offer: SnapshotOffer,
     /// The index in `offer.files` of the file that the next chunk belongs to.
     position: usize,
-    /// The file that is being written, and the number of bytes that it still lacks.
+    /// The file being written and its remaining byte count.
     open: Option<(File, u64)>,
 }
 
 impl IncomingSnapshot {
     /// Checks the offer and the free disk space, and creates the directory.
     pub fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
-        // The names come from the network and become paths, so they must not lead out of the directory.
+        // The names come from the network and become paths, so they must not escape the directory.
         check_manifest(&offer.files)?;
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
         let directory = root.new_directory()?;
-        // Reject the snapshot before it fills the disk, because a failed write to the log would end the process.
+        // Reject the snapshot before it fills the disk, because a failed log write would terminate the process.
         require_room(&root.path, bytes)?;
         let mut incoming = Self { directory, offer, position: 0, open: None };
         incoming.open_next()?;
         Ok(incoming)
     }
 
-    /// Creates the next file of the snapshot that has content, and keeps it in `self.open` for the coming chunks. Empty
-    /// files get no chunks, so those before it are created on the way. `self.open` is `None` if no file is left.
+    /// Creates the snapshot's next non-empty file and keeps it in `self.open` for the coming chunks. Empty files get no
+    /// chunks, so those before it are created along the way. `self.open` is `None` if no file is left.
     fn open_next(&mut self) -> io::Result<()> {
         self.open = None;
         while let Some(file) = self.offer.files.get(self.position) {
@@ -122,14 +122,14 @@ impl IncomingSnapshot {
     }
 
     /// Appends the next received bytes to the current file of the snapshot, and moves on to the next file when this one
-    /// is complete. Fails if the chunk is empty, too large, or goes beyond the size that the sender has announced.
+    /// is complete. Fails if the chunk is empty, too large, or exceeds the announced size.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
         let Some((file, bytes_left)) = &mut self.open else {
             return Err(mismatch("received more bytes than the manifest lists"));
         };
         let bytes = chunk.len() as u64;
         if bytes == 0 || chunk.len() > SNAPSHOT_CHUNK_BYTES_MAX || bytes > *bytes_left {
-            return Err(mismatch(&format!("received a chunk of {bytes} bytes, but the file lacks {bytes_left} bytes")));
+            return Err(mismatch(&format!("received a chunk of {bytes} bytes, but only {bytes_left} bytes remain")));
         }
         file.write_all(chunk)?;
         *bytes_left -= bytes;
@@ -180,8 +180,8 @@ impl ReceivedSnapshot {
         (leader.term, EventDetails::SnapshotInstalled { from: leader.voted_for.replica, index, bytes })
     }
 
-    /// Hands the snapshot to Raft. The installation runs in its own task, because the directory must exist until the state
-    /// machine is done with it, even if the sender disconnects.
+    /// Hands the snapshot to Raft. The installation runs in its own task, because the directory must exist until the
+    /// state machine is done with it, even if the sender disconnects.
     pub(super) async fn install<P: RaftPeer>(self, peer: P) -> anyhow::Result<SnapshotResponse<TypeConfig>> {
         let task = tokio::spawn(async move {
             let received = SnapshotDir { path: self.directory.path.clone() };

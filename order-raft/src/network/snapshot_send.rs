@@ -41,7 +41,7 @@ impl Drop for Transfer<'_> {
     }
 }
 
-/// Sends a snapshot, and waits until the peer has installed it. There is no time limit.
+/// Sends a snapshot, and waits until the peer has installed it. There is no timeout.
 pub(super) async fn send(
     link: &LinkSender<ToPeer>,
     vote: Vote,
@@ -50,7 +50,8 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
     let (files, mut chunks) = run_blocking(move || {
         let files = dir.files()?;
-        // Open all files now. During a slow transfer, newer snapshots can replace this one, and its directory is deleted.
+        // Open all files now. During a slow transfer, newer snapshots can replace this one, and its directory is
+        // deleted.
         let opened = files.iter().map(|file| Ok((File::open(dir.path.join(&file.name))?, file.bytes)));
         let chunks = Chunks { files: opened.collect::<io::Result<_>>()? };
         Ok((files, chunks))
@@ -58,9 +59,9 @@ pub(super) async fn send(
     .await?;
     let mut transfer = Transfer { unfinished: Some(link) };
     let offer = Box::new(SnapshotOffer { vote, meta, files });
-    // Wait for the reply to the offer, so that nothing is sent to a peer that has no room for it.
+    // Wait for the reply to the offer, so that nothing is sent to a peer that has no space for it.
     call(link, |caller| ToPeer::SnapshotBegin(offer, caller)).await?;
-    // Chunks in flight keep the network and both disks busy. The limit bounds the memory if the peer is slow.
+    // Chunks in flight keep the network and both disks busy. The limit bounds memory use if the peer is slow.
     let mut in_flight = VecDeque::with_capacity(CHUNKS_IN_FLIGHT_MAX);
     while let Some(chunk) = chunks.next().await? {
         in_flight.push_back(call(link, move |caller| ToPeer::SnapshotChunk(chunk, caller)));
@@ -107,12 +108,12 @@ fn read_chunk(mut file: File, bytes_left: u64) -> io::Result<(File, Bytes)> {
 }
 
 /// Runs `work`, which reads the files of a snapshot, on a blocking thread. A failure is logged and returned. Raft then
-/// pauses, and tries again with the newest snapshot.
+/// backs off and retries with the newest snapshot.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, PeerError> {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
-    // The outer error is a failure of the blocking task, and the inner one is a failure of `work`.
+    // The outer error comes from the blocking task, the inner one from `work`.
     result.and_then(|result| result).map_err(|error| {
         tracing::error!(%error, "cannot read the snapshot to send");
         PeerError::Failed(format!("cannot read the snapshot: {error}"))

@@ -1,7 +1,7 @@
 //! Turns this replica's vote responses into events.
 //!
-//! openraft responds to a candidate with yes or no, its own vote and the end of its log. The reason for a no follows
-//! from those.
+//! openraft responds to a candidate with yes or no, its own vote and the end of its log. The reason for a denial is
+//! inferred from those.
 
 use std::{
     collections::HashMap,
@@ -17,21 +17,19 @@ use openraft::raft::{VoteRequest, VoteResponse};
 
 use crate::raft::{log_store::view::position, types::TypeConfig};
 
-/// A vote response becomes an event only if the same response was not sent within this time. A candidate asks every few
-/// seconds.
+/// Identical vote responses within this window produce only one event. A candidate asks every few seconds.
 const DEDUP_WINDOW: Duration = Duration::from_secs(60);
 
 /// What a candidate asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Ballot {
-    /// Only whether it would get the vote. Raft stores nothing and changes no term, so a replica that was cut off cannot
-    /// depose a working leader when it returns (Raft dissertation, section 9.6).
+    /// A pre-vote: whether it would get the vote. Raft persists nothing and keeps its term, so a partitioned replica
+    /// cannot depose a working leader when it returns (Raft dissertation, section 9.6).
     PreVote,
     Vote,
 }
 
-/// The parts of a response that decide whether it repeats an earlier one. The numbers in a refusal are left out,
-/// because the log grows all the time.
+/// The deduplication key of a response. It omits the numbers in a refusal, because the log keeps growing.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Answer {
     candidate: ReplicaId,
@@ -74,8 +72,8 @@ impl RecentAnswers {
     }
 }
 
-/// Works out why this replica refused a candidate's `request`, because Raft's `response` names no reason. Returns
-/// `None` if the vote was granted. If several reasons hold, returns the one that lasts longest.
+/// Infers why this replica denied a candidate's `request`, because Raft's `response` gives no reason. Returns `None` if
+/// the vote was granted. If several reasons apply, returns the one that lasts longest.
 fn refusal(request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) -> Option<Refusal> {
     let asked = request.vote.leader_id;
     let own = response.vote.leader_id;
@@ -118,7 +116,7 @@ mod tests {
             (refused(5, 3, 9), "its vote in that term belongs to replica 3"),
             (refused(4, 3, 10), "its own log is newer, and ends with entry 10 of term 4"),
             (refused(5, 2, 10), "the request came late, and that replica has already won"),
-            (refused(4, 3, 9), "it still takes replica 3 for the leader"),
+            (refused(4, 3, 9), "it still considers replica 3 the leader"),
         ] {
             let event = RecentAnswers::default().note(&request(), &response, Ballot::Vote, Instant::now()).unwrap();
             assert_eq!(event.to_string(), format!("refused replica 2 its vote for term 5: {reason}"));

@@ -1,4 +1,4 @@
-//! Watches the resources that can run out: disk space, and the numbers of stocks and holds.
+//! Monitors finite resources: disk space and the number of stocks and holds.
 //!
 //! All replicas store the same data, so their disks fill together. While no quorum has free space, the leader rejects
 //! new writes, as etcd does under its NOSPACE alarm. The reserve on each disk covers everything else.
@@ -25,13 +25,13 @@ use crate::{membership::is_quorum, raft::types::RaftId, state_machine::condition
 /// How often the free disk space is measured. At 100,000 orders a second, a disk loses about 7 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(300);
 
-/// Warns of whatever runs out or is overdue. Never returns.
+/// Warns about low resources and overdue work. Never returns.
 pub(super) async fn watch(node: &Node) {
-    // The backups may be on a network disk that hangs, which must not hold up the other checks.
+    // Backups may be on a hung network disk, which must not block the other checks.
     tokio::join!(watch_room(node), overdue::watch(&node.data));
 }
 
-/// Records the room on this replica's disk, and warns when the stocks or the holds near their limit. Never returns.
+/// Records this replica's free disk space and warns when stocks or holds near their limit. Never returns.
 async fn watch_room(node: &Node) {
     let mut disk = Disk::new(&node.data);
     let mut ticks = ticks(CHECK_EVERY);
@@ -53,35 +53,35 @@ async fn watch_room(node: &Node) {
             ),
             (Topic::Holds, node.state.open_holds(), HOLDS_MAX, "holds are open; see: bazaar basket holds"),
         ] {
-            // Warn at four fifths of the limit. That is before a single client is refused new holds, which happens at
-            // seven eighths. `None` clears the warning.
+            // Warn at 4/5 of the limit, before a single client's new holds are rejected at 7/8. `None` clears the
+            // warning.
             warnings::set(topic, "", (used >= max / 5 * 4).then(|| format!("{used} of at most {max} {what}")));
         }
     }
 }
 
 impl Node {
-    /// Whether this replica, as the leader, must refuse new writes because disks are full. A leader that is using its
-    /// reserve goes on as long as a quorum has room, and [`super::leader_duties`] moves the leadership to a replica
-    /// with room.
+    /// Whether this replica, as the leader, must reject new writes because disks are full. A leader that is using its
+    /// reserve continues as long as a quorum has space, and [`super::leader_duties`] transfers leadership to a replica
+    /// with space.
     pub(super) fn lacks_space(&self) -> bool {
         self.is_quorum_down_to(Room::Reserve)
     }
 
     /// Whether the disks are so full that not even the end of a hold could commit. The leader must then propose
-    /// nothing, because the entry would wait for room, and so would the retries behind it.
+    /// nothing, because the entry would wait for space, and so would the retries behind it.
     pub(super) fn is_exhausted(&self) -> bool {
         self.is_quorum_down_to(Room::Exhausted)
     }
 
-    /// Whether full disks prevent a quorum, where a disk counts as full from the level `low` on. Always true if the
-    /// disk of this replica is exhausted.
+    /// Whether full disks prevent a quorum, where a disk counts as full at level `low` or worse. Always true if the
+    /// local disk is exhausted.
     fn is_quorum_down_to(&self, low: Room) -> bool {
         let own = *self.condition.room.lock();
         if own == Room::Exhausted {
             return true;
         }
-        // Whether a voter's disk has more room than `low`; `None` if the voter has not reported recently.
+        // Whether a voter's disk has more space than `low`; `None` if the voter has not reported recently.
         let has_room = |id: RaftId| {
             if id == self.raft_id {
                 return Some(own < low);
@@ -101,8 +101,8 @@ impl Node {
         !is_quorum(&members, &with_room)
     }
 
-    /// Handles operations while the disks are full. A repeated operation gets its stored outcome. An operation that
-    /// ends a hold still goes into the log, because its customer may have paid. All others get [`Decision::NoSpace`].
+    /// Handles operations while the disks are full. A retried operation gets its stored outcome. An operation that ends
+    /// a hold still goes into the log, because its customer may have paid. All others get [`Decision::NoSpace`].
     pub(super) async fn submit_without_space(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let retry = || ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
         let state = Arc::clone(&self.state);

@@ -2,7 +2,7 @@
 //!
 //! Raft does the catching up, but does not signal completion. This task only observes. When the replica returns, it
 //! notes where the log ends, asks the leader for its last index, and waits until that entry is applied. The commit
-//! index in a heartbeat would not do: after a pause or a partition, the first heartbeats to arrive are old ones.
+//! index in a heartbeat is not enough: after a pause or a partition, the first heartbeats to arrive are stale.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +13,14 @@ use tokio::time::{sleep, timeout};
 
 use super::Node;
 
-/// The pause after a failed request to the leader doubles from the first of these values up to the second.
+/// Minimum and maximum of the exponential backoff after a failed request to the leader.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often a replica without a leader looks for one, even if Raft reports no change.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Records an event which means that this replica may be missing entries, and starts to observe its catch-up.
+    /// Records an event indicating that this replica may be missing entries, and starts observing its catch-up.
     pub(super) fn note_absence(&self, term: u64, event: EventDetails) {
         let bounds = self.log.bounds();
         self.events.note(term, event);
@@ -85,13 +85,13 @@ async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
             _ => {}
         }
     }
-    // A leader has written its new entries itself.
+    // A leader wrote its new entries itself.
     let entries = if leader == node.id() { 0 } else { index.saturating_sub(log_end) };
     CaughtUp { leader, by_snapshot, entries, index, took_ms }
 }
 
-/// Records when `bazaar cluster` isolates, heals or resumes this replica. The events are only for people: Raft must
-/// notice a fault by the silence. Returns at once in any other cluster.
+/// Records when `bazaar cluster` isolates, heals or resumes this replica. The events are informational: Raft must
+/// detect a fault from the silence. Returns immediately in any other cluster.
 pub(super) async fn note_signals(node: &Node) {
     let Some(mut is_isolated) = isolation::watch() else { return };
     let Ok(mut resumed) = isolation::resumptions() else { return };

@@ -25,12 +25,12 @@ use crate::{
 
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
 
-/// How the state of another voter compares with that of this replica.
+/// How another voter's state compares with this replica's.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Comparison {
     /// When this process first saw that replica among the voters.
     pub(super) known_since: Option<Instant>,
-    /// Whether the last comparison found a contradiction.
+    /// Whether the last comparison found a mismatch.
     pub(super) differs: bool,
     /// A summary from that voter, kept until this replica has applied enough entries to compare it.
     uncompared: Option<Summary>,
@@ -96,7 +96,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
     };
     let mut peers = node.comparisons.lock();
     let peer = peers.entry(id).or_default();
-    // This replica has not applied that far yet. The result of the last comparison stays in force.
+    // This replica has not applied that far yet. The previous result stands.
     let Some(differs) = differs else {
         peer.uncompared = Some(other);
         return Ok(());
@@ -109,13 +109,13 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
 }
 
 /// Whether the member `id` has been replaced by another incarnation of the same replica. `own` is the membership that
-/// `id` has applied, and `committed` is that of a peer. Both must be committed, because a new leader can undo other
-/// memberships.
+/// `id` has applied, and `committed` is a peer's. Both must be committed, because a new leader can roll back
+/// uncommitted memberships.
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership, ports: &ConfiguredPorts) -> bool {
-    // A new learner replays memberships from before it was added. Being absent from those does not mean replaced.
+    // A new learner replays memberships from before it was added. Its absence from those does not mean it was replaced.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
     // The addresses must be the same, apart from ports that the configuration has changed. A replica that was removed,
-    // or replaced on another machine, must not take its place back by itself.
+    // or replaced on another machine, must not rejoin automatically.
     committed.log_id() > own.log_id()
         && committed.membership().get_node(&id).is_none()
         && committed.nodes().any(|(other, member)| {

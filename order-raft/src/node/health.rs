@@ -1,4 +1,4 @@
-//! Describes the health of this replica, and what it can see of the others, for `GET /health` and `bazaar status`.
+//! Describes this replica's health and its view of its peers for `GET /health` and `bazaar status`.
 
 use std::{
     collections::BTreeMap,
@@ -61,8 +61,8 @@ impl Node {
         }
     }
 
-    /// The current warnings of this replica and of the frontends and the catalog that are connected to it, by the name
-    /// of the process. Processes without warnings are left out.
+    /// Current warnings from this replica and the connected frontends and catalog, by process name. Omits processes
+    /// without warnings.
     fn warnings(&self) -> BTreeMap<String, Vec<String>> {
         let mut all = self.heard_warnings.lock().clone();
         all.insert(format!("replica {}", self.id()), warnings::all());
@@ -70,7 +70,7 @@ impl Node {
         all
     }
 
-    /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
+    /// Why this replica is not a reliable follower; `None` if it is.
     pub(crate) fn why_not_following(&self) -> Option<String> {
         if self.rejoins && self.status().role == Role::Learner {
             Some("it is being repaired, and has no vote yet".into())
@@ -95,7 +95,7 @@ impl Node {
         let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
         let others = voters.iter().filter(|voter| **voter != self.raft_id);
         let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
-        // If the voters that can be reached, including this one, are a majority, they can still elect a leader.
+        // If the reachable voters, including this one, are a majority, they can still elect a leader.
         if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
             "this replica has no contact with a leader; an election may be in progress".into()
         } else {
@@ -103,8 +103,8 @@ impl Node {
         }
     }
 
-    /// Explains why nothing is committed, as far as this replica can see in its `role`. `None` if it leads a majority, or
-    /// hears a leader.
+    /// Explains why nothing is committed, as far as this replica can see in its `role`. `None` if it leads a majority,
+    /// or hears from a leader.
     pub(crate) fn why_no_progress(&self, role: Role) -> Option<String> {
         if role == Role::Leader {
             self.why_no_commit().map(|why| format!("this leader has lost its majority; {why}"))
@@ -146,7 +146,7 @@ impl Node {
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;
             let peer = self.peers.get(id);
-            // A voter that has never sent a status counts as silent since this process first knew of it.
+            // A voter that has never sent a status counts as silent since this process first learned of it.
             let heard_at = peer.state().status.as_ref().map(|(_, arrived)| *arrived).max(record.known_since);
             if record.differs {
                 add(replica, format!("replicas {own} and {replica} have different orders"));
@@ -157,7 +157,7 @@ impl Node {
             }
         }
         let report = self.raft_metrics();
-        // A request for a vote must return within the shortest election timeout, with time left to store the vote.
+        // A vote request must return within the shortest election timeout, with time left to persist the vote.
         let round_trip_max = Duration::from_millis(self.config.raft.election_timeout_ms) * 4 / 5;
         for voter in report.membership_config.voter_ids() {
             if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {

@@ -1,8 +1,8 @@
 //! Decides whether a leader keeps sending heartbeats.
 //!
-//! A follower that hears its leader votes for nobody else. So a leader that cannot commit must fall silent, or it would
-//! block a majority that could. Silence is safer than stepping down: replication continues, and if it succeeds before
-//! the followers have elected anybody, the leader simply continues.
+//! A follower that hears from its leader votes for nobody else. So a leader that cannot commit must fall silent, or it
+//! would block a majority that could. Silence is safer than stepping down: replication continues, and if it succeeds
+//! before the followers elect a successor, the leader keeps its role.
 //!
 //! There are two reasons to fall silent. The leader's links reach no quorum, which it knows before any trade is stuck.
 //! Or the links look fine but its entries are not committed, for example because a router drops large packets.
@@ -20,7 +20,7 @@ use crate::{
 /// slow is noticed before the leader is blamed.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 
-/// Remembers since when a leader has been waiting for a commit without a good reason.
+/// Tracks how long a leader's commits have been stalled without explanation.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
     stall: Option<Stall>,
@@ -37,7 +37,7 @@ struct Stall {
 struct Progress {
     term: u64,
     committed: Option<u64>,
-    /// The last index of each follower that lacks the next entry to commit. It may have a long way to catch up.
+    /// The last index of each follower that is missing the next entry to commit. It may have a long way to catch up.
     lagging: Vec<Option<u64>>,
 }
 
@@ -66,9 +66,9 @@ fn progress(report: &RaftMetrics) -> Option<Progress> {
     (report.last_log_index > committed).then_some(Progress { term: report.current_term, committed, lagging })
 }
 
-/// How long a commit may take, given the disks and the distance of the other voters. `None` if those could not commit
-/// without this leader either, because too many are down, have hung or full disks, or are receiving a snapshot. An election
-/// would then gain nothing, and would stop the reads that still work.
+/// How long a commit may take, given the other voters' disk and network latency. `None` if those could not commit
+/// without this leader either, because too many are down, have hung or full disks, or are receiving a snapshot. An
+/// election would then gain nothing, and would stop the reads that still work.
 fn patience(node: &Node, report: &RaftMetrics) -> Option<Duration> {
     quorum_value(&report.membership_config, |id| {
         let peer = (id != node.raft_id).then(|| node.peers.get(id))?;
@@ -78,10 +78,10 @@ fn patience(node: &Node, report: &RaftMetrics) -> Option<Duration> {
     })
 }
 
-/// Whether the links of this replica work for a quorum. Among five replicas, a leader that reaches one follower would
+/// Whether this replica has working links to a quorum. With five replicas, a leader that reaches one follower would
 /// otherwise keep that follower from forming a majority with two others.
 ///
-/// Links respond to pings whatever the disks do. openraft's own `quorum_loss_probe_interval` looks at acknowledgements
+/// Links respond to pings regardless of disk latency. openraft's own `quorum_loss_probe_interval` uses acknowledgements
 /// instead, and would silence a new leader while its followers sync their votes to slow disks.
 pub(super) fn reaches_quorum(node: &Node, report: &RaftMetrics) -> bool {
     let members = &report.membership_config;

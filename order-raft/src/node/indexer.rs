@@ -1,5 +1,5 @@
-//! Adds new orders and events to the search index. Every replica does this for itself, some time after apply, so that
-//! trades do not wait for the index.
+//! Adds new orders and events to the search index. Every replica does this locally and asynchronously after apply, so
+//! that trades do not wait for the index.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,12 +8,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::Node;
 
-/// How often the index is extended while trades go on. With a longer pause, more orders share one row of the index, but
-/// a query finds more orders that are not indexed yet.
+/// How often the index is extended under load. With a longer interval, more orders share one index row, but a query
+/// finds more unindexed orders.
 const INDEX_EVERY: Duration = Duration::from_millis(500);
 
-/// Extends the index until `shutdown`. A step that has started is finished first, because a repair may move the
-/// database as soon as this function has returned.
+/// Extends the index until `shutdown`. A running step finishes first, because a repair may move the database as soon as
+/// this function returns.
 pub(super) async fn extend_index(node: &Node, shutdown: &CancellationToken) {
     let mut ticks = ticks(INDEX_EVERY);
     let mut applied = node.state.watch_applied();

@@ -1,5 +1,5 @@
-//! What a leader checks ten times a second: whether followers have fallen silent, whether an earlier
-//! leader has left a membership change unfinished, and whether another replica should lead instead.
+//! What a leader checks ten times a second: whether followers have fallen silent, whether an earlier leader left a
+//! membership change unfinished, and whether another replica should lead instead.
 
 use std::{
     sync::Arc,
@@ -26,15 +26,15 @@ use crate::{
 };
 
 const TICK_EVERY: Duration = Duration::from_millis(100);
-/// The leader does not choose a follower as its successor if that follower lacks more log entries than this.
+/// A follower that lags by more entries than this is not chosen as successor.
 const PREFERRED_LAG_ENTRIES_MAX: u64 = 100;
-/// The size of the log is checked once in this many ticks. The pause leaves time to delete the files of purged entries.
+/// Ticks between log size checks. The interval leaves time to delete the files of purged entries.
 const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
-/// A replica that has heard no leader for this many ticks records the reason as an event. A normal election takes less
-/// time.
+/// A replica that has heard from no leader for this many ticks records the reason as an event. A normal election takes
+/// less time.
 const LEADERLESS_TICKS: u64 = 20;
 /// After this many ticks without a leader, a replica that reaches no majority records that. Its links need a moment to
-/// open after a start.
+/// open after startup.
 const QUORUM_TICKS: u64 = 5;
 
 /// Runs the leader's periodic checks of its followers and of who should lead, until `shutdown`. The loop runs on every
@@ -44,18 +44,18 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(run_ticks(&node)).await;
 }
 
-/// Does the periodic work of a replica every `TICK_EVERY`, forever. Every replica purges its log. A leader also tracks
-/// its followers, and transfers leadership if another replica should lead. Any other replica reports a missing leader.
+/// Runs a replica's periodic work every `TICK_EVERY`, forever. Every replica purges its log. A leader also tracks its
+/// followers, and transfers leadership if another replica should lead. Any other replica reports a missing leader.
 async fn run_ticks(node: &Node) -> ! {
     let mut ticks = ticks(TICK_EVERY);
-    // Skip the first tick, which fires at once and so says nothing about how late this process runs its timers.
+    // Skip the first tick, which fires immediately and so says nothing about timer lag.
     ticks.tick().await;
     let mut preference = Preference::default();
     let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
     let mut had_quorum = true;
     for tick in 1_u64.. {
-        // Wait for the next tick, and record how late it came. A busy process measures round trips as too long.
+        // Wait for the next tick and record the timer lag. A busy process overestimates round trips.
         placement.note_lateness(ticks.tick().await.elapsed());
         let report = node.raft.metrics().borrow_watched().clone();
         purge_log(node, &report).await;
@@ -89,7 +89,7 @@ async fn run_ticks(node: &Node) -> ! {
             if leaderless_ticks == LEADERLESS_TICKS {
                 node.events.note(report.current_term, EventDetails::NoLeader { reason: node.why_no_leader() });
             }
-            // Forget what this replica saw as the leader, because that will be out of date if it leads again.
+            // Discard the leader state, which would be stale if this replica leads again.
             node.frontends.reset();
             preference = Preference::default();
             placement.interrupt();
@@ -107,7 +107,7 @@ async fn transfer_to_intact(node: &Node, report: &RaftMetrics) {
     }
     let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
     if let Some(to) = others.filter(|id| can_lead(node, report, *id)).max() {
-        // A failure is recorded as an event, and a later tick tries again.
+        // A failure is recorded as an event, and a later tick retries.
         let _ = node.transfer_to(to, if node.is_corrupt() { "it has corrupt data" } else { "its disk is full" }).await;
     }
 }
@@ -119,7 +119,7 @@ async fn transfer_to_preferred(node: &Node, report: &RaftMetrics, preference: &m
         return;
     }
     if let Some(to) = preference.update(preferred(node, report), Instant::now()) {
-        // A failure is recorded as an event, and a later tick tries again.
+        // A failure is recorded as an event, and a later tick retries.
         let _ = node.transfer_to(to, "the configuration prefers the highest id").await;
     }
 }
@@ -131,12 +131,12 @@ async fn transfer_to_reachable(node: &Node, report: &RaftMetrics) {
         && report.membership_config.voter_ids().any(|voter| voter == to)
         && node.why_not_working(report, to).is_none()
     {
-        // A failure is recorded as an event, and the frontend asks again.
+        // A failure is recorded as an event, and the frontend retries.
         let _ = node.transfer_to(to, "no frontend reaches the leader, but one reaches that replica").await;
     }
 }
 
-/// Transfers leadership to a voter that reaches a quorum much sooner, unless the configuration says who should lead.
+/// Transfers leadership to a voter with a much shorter quorum round trip, unless the configuration sets a preference.
 async fn transfer_to_closer(node: &Node, report: &RaftMetrics, placement: &mut Placement) {
     if node.config.raft.leader_preference.is_highest() {
         return;
@@ -154,16 +154,16 @@ async fn transfer_to_closer(node: &Node, report: &RaftMetrics, placement: &mut P
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
         if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms()) {
-            // This leader is so far from a quorum that trades hardly flow. So skip the checks of a planned transfer,
-            // which protect running trades but take several round trips.
+            // This leader is so far from a quorum that trades barely progress. So skip the checks of a planned
+            // transfer, which protect in-flight trades but take several round trips.
             return node.resign_for(to, &why).await;
         }
-        // A failure is recorded as an event, and a later tick tries again.
+        // A failure is recorded as an event, and a later tick retries.
         let _ = node.transfer_to(to, &why).await;
     }
 }
 
-/// Updates the leader's view of its followers, and records an event for each one that was lost or is back.
+/// Updates the leader's view of its followers, and records an event for each one that was lost or recovered.
 fn update_followers(node: &Node, report: &RaftMetrics) {
     let mut followers = node.followers.lock();
     followers.sample(report.last_log_index.unwrap_or(0), Instant::now());
@@ -187,14 +187,14 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// The voter that should lead if the configuration prefers the highest id: the one with the highest number among those
-/// that can lead. `None` if no such voter has a higher number than this replica.
+/// The voter that should lead if the configuration prefers the highest id: the highest-numbered eligible voter. `None`
+/// if no such voter has a higher number than this replica.
 fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
     report.membership_config.voter_ids().filter(|id| id.replica > node.id() && can_lead(node, report, *id)).max()
 }
 
-/// Whether the leader may choose the voter `id` as its successor. The voter must be another replica, have nearly the
-/// whole log, and be healthy, and frontends must not have failed to reach it recently.
+/// Whether the leader may choose the voter `id` as its successor. The voter must be another replica, be nearly caught
+/// up, and be healthy, and frontends must not have failed to reach it recently.
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
         && id != report.id

@@ -1,8 +1,8 @@
 //! Decides when a replica deletes old entries from its log.
 //!
-//! An entry can be *purged* once a snapshot covers it. But a follower that still lacks the entry then needs the whole
-//! snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about to
-//! need. [`limit_log_size`] protects the disk, and purges regardless of what the followers need. The loop in
+//! An entry can be *purged* once a snapshot covers it. But a follower that is still missing the entry then needs the
+//! whole snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about
+//! to need. [`limit_log_size`] protects the disk, and purges regardless of what the followers need. The loop in
 //! [`super::leader_duties`] calls both, on every replica. On request, [`Node::compact_log`] purges the whole log.
 
 use std::time::{Duration, Instant};
@@ -20,12 +20,12 @@ const COMPACT_TIMEOUT: Duration = Duration::from_secs(10);
 const COMPACT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Takes a snapshot, and purges all entries that were applied before the call. Returns the index of the last one.
-    /// A follower that is down and lacks any of them will need the snapshot.
+    /// Takes a snapshot, and purges all entries that were applied before the call. Returns the index of the last one. A
+    /// follower that is down and missing any of them will need the snapshot.
     ///
     /// # Errors
     /// `overloaded` if that takes too long, for example because a working follower still needs the entries. `internal`
-    /// if the state is corrupt, or no snapshot can be taken. The log then stays as it is.
+    /// if the state is corrupt, or no snapshot can be taken. The log then remains unchanged.
     pub(crate) async fn compact_log(&self) -> Result<u64, ApiError> {
         let through = self.state.applied_index();
         let deadline = Instant::now() + COMPACT_TIMEOUT;
@@ -59,15 +59,15 @@ impl Node {
 }
 
 /// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
-/// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
-/// size of the log still applies.
+/// needs them. Otherwise a slow follower would need another snapshot after each one it receives. The log size limit
+/// still applies.
 pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
     // Keep the log while the state is corrupt. A corrupt snapshot cannot stand in for purged entries, and the repair
     // fetches a state from another replica, which this log must be able to continue.
     if node.state.old_corruption().is_some() {
         return;
     }
-    // `through` is the last index to purge. There is nothing to do unless it is beyond what is purged already.
+    // `through` is the last index to purge. Skip it if it is already purged.
     let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
     let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
     if !is_needed(node, report, through) {
@@ -76,20 +76,20 @@ pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// Whether a follower that is catching up may lack the entry at `index`.
+/// Whether a follower that is catching up may be missing the entry at `index`.
 fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
     let is_catching_up = |id: RaftId| {
         let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
-        // A follower that receives a snapshot counts even if it seems to have failed. The transfer can crowd out
-        // heartbeats and new connections, and a recorded refusal may belong to an earlier transfer.
+        // A follower receiving a snapshot counts even if it seems to have failed. The transfer can starve heartbeats
+        // and new connections, and a recorded rejection may belong to an earlier transfer.
         let is_restoring = node.peers.get(id).state().is_restoring();
         is_restoring || (!has_failed && node.answered_recently(report, id))
     };
     report.replication.iter().flatten().any(|(id, matched)| may_lack(*matched, index) && is_catching_up(*id))
 }
 
-/// Whether a follower may lack the entry at `index`. `matched` is the last entry that it is known to have. A new leader
-/// knows no follower's position yet.
+/// Whether a follower may be missing the entry at `index`. `matched` is the last entry that it is known to have. A new
+/// leader knows no follower's position yet.
 fn may_lack(matched: Option<LogId>, index: u64) -> bool {
     matched.is_none_or(|last| last.index < index)
 }
@@ -103,27 +103,27 @@ enum LogAction {
     PurgeThrough(u64),
 }
 
-/// Decides what to do with a log that takes `bytes` and has the entries `first` to `last`. `snapshot` is the last index
-/// that a snapshot covers. A log over its limit loses its older half as soon as a snapshot covers that half.
+/// Decides what to do with a log of size `bytes` with entries `first` to `last`. `snapshot` is the last index that a
+/// snapshot covers. A log over its limit loses its older half as soon as a snapshot covers that half.
 fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: Option<u64>) -> LogAction {
     let middle = first + (last - first) / 2;
     if bytes <= bytes_max {
         LogAction::Keep
     } else if snapshot.is_some_and(|snapshot| snapshot >= middle) {
-        // The newer half stays, so that a follower that is a little behind needs no snapshot.
+        // Keep the newer half, so that a slightly lagging follower needs no snapshot.
         LogAction::PurgeThrough(middle)
     } else {
-        // Until a snapshot has these entries, a restart or a follower may need them (Raft paper, section 7).
+        // Until a snapshot covers these entries, a restart or a follower may need them (Raft paper, section 7).
         LogAction::Snapshot
     }
 }
 
-/// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a limit on their
-/// number alone could fill the disk.
+/// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a count limit alone
+/// could fill the disk.
 pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
     let bytes = match node.log.file_bytes() {
         Ok(bytes) => bytes,
-        Err(error) => return tracing::warn!(%error, "cannot read the size of the log"),
+        Err(error) => return tracing::warn!(%error, "cannot read the log size"),
     };
     let bounds = node.log.bounds();
     let Some(first) = bounds.first else { return };
@@ -140,12 +140,12 @@ pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
     }
 }
 
-/// Purges the log up to `index`, even if these entries are on their way to a follower.
+/// Purges the log up to `index`, even if these entries are in flight to a follower.
 async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
     let _ = node.raft.trigger().purge_log(index).await;
-    // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or is slower than the
-    // trades, would delay the purge forever. So close the link to each such follower, which ends the sending. The
-    // follower then gets a snapshot instead.
+    // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or cannot keep up,
+    // would delay the purge forever. So close the link to each such follower, which aborts the send. The follower then
+    // gets a snapshot instead.
     for (id, matched) in report.replication.iter().flatten() {
         if may_lack(*matched, index)
             && let peer = node.peers.get(*id)

@@ -31,7 +31,7 @@ use crate::{
     state_machine::condition::STALL_MAX,
 };
 
-/// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.
+/// A learner that lags by more entries than this is not promoted, because commits might have to wait for it.
 pub(super) const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A voter that takes longer to acknowledge a heartbeat counts as down.
@@ -44,7 +44,7 @@ const CHANGE_IN_PROGRESS: &str = "another membership change is in progress; try 
 type Change = ChangeMembers<RaftId, Member>;
 
 impl Node {
-    /// The members, as this replica knows them.
+    /// This replica's view of the membership.
     pub fn members(&self) -> Members {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
@@ -64,7 +64,7 @@ impl Node {
         Members { leader: self.present_leader(&self.status()), members: members.collect() }
     }
 
-    /// The addresses of a member's listeners; `None` if it is not a member.
+    /// A member's listener addresses; `None` for a non-member.
     pub(super) fn addresses<'a>(&'a self, report: &'a RaftMetrics, member: RaftId) -> Option<&'a Member> {
         Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
     }
@@ -74,8 +74,8 @@ impl Node {
         self.followers.lock().is_silent(member)
     }
 
-    /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it
-    /// lacks. Returns 0 if it lacks nothing, and `None` if the lag is unknown.
+    /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it is
+    /// missing. Returns 0 if it is caught up, and `None` if the lag is unknown.
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
         // `matched` is the index of the last entry that the member has.
@@ -84,7 +84,7 @@ impl Node {
         followers.lag_ms(matched, last, Instant::now())
     }
 
-    /// Why a member does not respond or does not catch up, if this replica leads and knows the reason.
+    /// Why a member is unresponsive or lagging, if this replica leads and knows the reason.
     fn problem(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         // The silence is checked only periodically, so the member may have responded since.
         if self.is_silent(member) && !self.answered_recently(report, member) {
@@ -94,9 +94,9 @@ impl Node {
         if report.state.is_leader() && is_behind { self.peers.refusal(member) } else { None }
     }
 
-    /// Describes the problem if a member has lacked a log entry for longer than [`STALL_MAX`], or does not respond
-    /// heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends, because the
-    /// leader cannot tell which one is at fault.
+    /// Describes the problem if a member has been missing a log entry for longer than [`STALL_MAX`], or does not
+    /// respond to heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends,
+    /// because the leader cannot tell which one is at fault.
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
@@ -113,7 +113,7 @@ impl Node {
     }
 
     /// Why the leader cannot count on a member; `None` if the member *works*, which means that it responds, stores the
-    /// entries that it is sent, and has room for more. The leader asks this before it gives up a voter or chooses a
+    /// entries that it is sent, and has space for more. The leader checks this before it removes a voter or chooses a
     /// successor.
     pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let is_own = member == self.raft_id;
@@ -147,19 +147,19 @@ impl Node {
         if commits { None } else { Some(format!("no quorum stores new trades: {}", reasons.join(", "))) }
     }
 
-    /// Handles the request of a corrupt voter that wants to rejoin with empty files (see `startup/repair.rs`). The
-    /// leader first only confirms that it could take the replica back. Once the new incarnation runs, the leader gives
-    /// it the vote of the old one.
+    /// Handles a request from a corrupt voter that wants to rejoin with empty files (see `startup/repair.rs`). The
+    /// leader first only confirms that it could readmit the replica. Once the new incarnation runs, the leader gives it
+    /// its predecessor's vote.
     ///
     /// # Errors
-    /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
+    /// As [`Self::change_members`]. The replica retries until it succeeds.
     pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
-        // The sender gives up its files after this reply. So confirm the leadership with a quorum, to which a corrupt
+        // The sender gives up its files after this reply. So confirm leadership with a quorum, to which a corrupt
         // replica cannot contribute. Such a leader has every committed entry (Raft paper, section 5.4.3).
         self.read_index().await?;
         let id = request.replica();
         let report = self.raft_metrics();
-        // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
+        // A repair changes neither the members nor their addresses. That remains the operator's decision.
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
         let Some(member) = voter.and_then(|voter| self.addresses(&report, voter)) else {
             return Err(conflict(format!(
@@ -167,7 +167,7 @@ impl Node {
             )));
         };
         // `Replace` means that the new incarnation is running, so add it and give it the vote. The promotion fails
-        // until it has caught up. The replica then asks again, and both steps are safe to repeat.
+        // until it has caught up. The replica then retries, and both steps are idempotent.
         if let RejoinRequest::Replace(_) = request {
             let Member { peers, service, admin } = member.clone();
             self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
@@ -181,10 +181,11 @@ impl Node {
     pub(super) async fn rejoin(&self) {
         let obstacles = Problems::default();
         let mut has_asked = false;
-        // Check the applied membership, not the newest in the log, because a new leader can undo an uncommitted one.
+        // Check the applied membership, not the newest in the log, because a new leader can roll back an uncommitted
+        // one.
         while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
             let asked = joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await;
-            // Log why the request has failed, but only if the reason differs from the previous one.
+            // Log the failure only if the reason changed.
             let new_obstacle = asked.err().filter(|obstacle| obstacles.note((), &obstacle.to_string()));
             if let Some(obstacle) = new_obstacle {
                 tracing::info!("{obstacle}");
@@ -201,15 +202,15 @@ impl Node {
     ///
     /// # Errors
     /// `not_leader`, `no_leader`: nothing changed. `no_quorum`: nothing changed, or the step is not committed in time.
-    /// `membership_busy`: retry when the other change is done or the replica caught up. `membership_conflict`: the step
-    /// does not fit the current membership.
+    /// `membership_busy`: retry when the other change is done or the replica has caught up. `membership_conflict`: the
+    /// step conflicts with the current membership.
     pub async fn change_members(self: &Arc<Self>, change: MemberChange) -> Result<Members, ApiError> {
         let node = Arc::clone(self);
         // The step runs in its own task, so that a timeout cannot cancel it. A step that is dropped between its two log
         // entries would leave a joint membership behind.
         let step = tokio::spawn(async move { node.step(change).await });
         match tokio::time::timeout(STEP_TIMEOUT, step).await {
-            // The step has ended in time. Pass on its error, or report a panic of its task as an internal error.
+            // The step finished in time. Propagate its error, or report a task panic as an internal error.
             Ok(done) => done.unwrap_or_else(|error| Err(ApiError::new(ErrorKind::Internal, error.to_string())))?,
             Err(_) => {
                 let text = format!(
@@ -222,12 +223,12 @@ impl Node {
         Ok(self.members())
     }
 
-    /// Carries out one membership change on the leader. Fails if this replica does not accept requests, or if another
+    /// Performs one membership change on the leader. Fails if this replica does not accept requests, or if another
     /// change is in progress. `CheckStop` changes nothing: it only checks that a majority works without a replica.
     async fn step(&self, change: MemberChange) -> Result<(), ApiError> {
         // The field `outcome` says whether a trade happened, so it is removed from this error.
         self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
-        // A step checks the membership and then changes it. Another step in between would make the checks worthless.
+        // A step checks the membership and then changes it. A concurrent step would invalidate the checks.
         let _one_at_a_time = self.changing_members.try_lock().map_err(|_| busy(CHANGE_IN_PROGRESS))?;
         // An earlier leader failed in the middle of a change. `finish_joint_membership` completes that first.
         if is_joint(&self.raft_metrics()) {
@@ -245,7 +246,7 @@ impl Node {
     }
 
     /// Adds `replica`, which waits at the addresses in `member`, to the cluster as a learner. A learner receives the
-    /// log but does not vote. Succeeds too if this incarnation of the replica is a member already.
+    /// log but does not vote. Also succeeds if this incarnation of the replica is already a member.
     async fn add(&self, replica: ReplicaId, member: Member) -> Result<(), ApiError> {
         self.check_reachable(replica, &member.peers).await?;
         let id = self.invite(replica, &member).await?;
@@ -254,18 +255,18 @@ impl Node {
         // Remove learners with an earlier incarnation of this replica, so that they are not promoted by mistake.
         let outdated = membership.non_write_voter_ids().filter(|known| known.replica == replica && *known != id);
         self.remove_learners(outdated.collect()).await?;
-        // The request is a retry: this incarnation is a member already.
+        // The request is a retry: this incarnation is already a member.
         if membership.get_node(&id).is_some() {
             return Ok(());
         }
         self.events.note(report.current_term, EventDetails::AddingLearner { replica });
-        // A learner counts for no quorum, so commits do not wait while it catches up (Raft dissertation, section
-        // 4.2.1).
+        // A learner does not count towards a quorum, so commits do not wait while it catches up (Raft dissertation,
+        // section 4.2.1).
         let waits_for_catch_up = false;
         self.raft.add_learner(id, member, waits_for_catch_up).await.map(drop).map_err(|error| self.change_error(error))
     }
 
-    /// Checks that this leader can connect to the address `peers` of a new member, which would otherwise never get the
+    /// Checks that this leader can connect to a new member's `peers` address. Otherwise the member would never get the
     /// log.
     async fn check_reachable(&self, replica: ReplicaId, peers: &str) -> Result<(), ApiError> {
         let Err(why) = connect(peers).await else { return Ok(()) };
@@ -294,14 +295,14 @@ impl Node {
         Ok(RaftId { replica, incarnation: reply.incarnation })
     }
 
-    /// Makes the learner `replica` a voter. Fails unless the learner responds and has nearly the whole log, and a
-    /// majority of the new voters works. Succeeds too if the replica is a voter already.
+    /// Promotes the learner `replica`. Fails unless the learner responds and is nearly caught up, and a majority of the
+    /// new voters works. Also succeeds if the replica is already a voter.
     async fn promote(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
         let learner = membership.non_write_voter_ids().filter(|id| id.replica == replica).last();
         let Some(learner) = learner else {
-            // The request is a retry: the learner was promoted already.
+            // The request is a retry: the learner was already promoted.
             if membership.voter_ids().any(|id| id.replica == replica) {
                 return Ok(());
             }
@@ -314,13 +315,13 @@ impl Node {
         match lag_entries(&report, learner) {
             Some(lag) if lag <= PROMOTE_LAG_ENTRIES_MAX => {}
             Some(lag) => {
-                let text = format!("replica {replica} still lacks {lag} log entries; try again when it has caught up");
+                let text = format!("replica {replica} is {lag} log entries behind; try again when it has caught up");
                 return Err(busy(text));
             }
             None => return Err(busy(self.why_silent(&report, learner))),
         }
-        // An earlier incarnation loses its vote in the same change (ADR 0008). In two changes, the cluster would in
-        // between have a larger quorum with a voter that never returns.
+        // An earlier incarnation loses its vote in the same change (ADR 0008). With two changes, the cluster would
+        // temporarily have a larger quorum with a voter that never returns.
         let others = membership.voter_ids().filter(|id| id.replica != replica);
         let voters: BTreeSet<RaftId> = others.chain([learner]).collect();
         // `None` means that no voter is about to be stopped.
@@ -329,8 +330,8 @@ impl Node {
         self.change(Change::ReplaceAllVoters(voters)).await
     }
 
-    /// Checks that a majority of `voters` responds and stores entries, so that trades would go on with that membership.
-    /// `stopped` names a replica that is about to be stopped, and so does not count as working.
+    /// Checks that a majority of `voters` responds and stores entries, so that trades would continue with that
+    /// membership. `stopped` is a replica that is about to be stopped, and so does not count as working.
     async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
         let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
         let answers = join_all(running.iter().map(|id| self.answers_within(VOTER_ANSWER_TIMEOUT, *id))).await;
@@ -359,7 +360,7 @@ impl Node {
 
     /// Removes `replica` from the cluster, whether it is a voter or a learner. A voter is removed only if a majority of
     /// the remaining voters works. If `replica` is this leader, it only transfers leadership, and the returned error
-    /// tells the caller to repeat the request at the new leader.
+    /// tells the caller to retry on the new leader.
     async fn remove(&self, replica: ReplicaId) -> Result<(), ApiError> {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
@@ -371,8 +372,8 @@ impl Node {
                 return Err(conflict(format!("replica {replica} is the only voter; add another replica first")));
             }
             self.check_majority(&remaining, None).await?;
-            // Raft lets a leader remove itself, but the cluster then waits for an election. A transfer first avoids
-            // that pause (Raft dissertation, section 4.2.2).
+            // Raft lets a leader remove itself, but the cluster then waits for an election. Transferring leadership
+            // first avoids that pause (Raft dissertation, section 4.2.2).
             if replica == self.id() {
                 self.transfer_leadership("this replica is being removed").await.map_err(|error| {
                     busy(format!(
@@ -386,7 +387,7 @@ impl Node {
             self.events.note(report.current_term, EventDetails::Removing { replica });
             self.change(Change::RemoveVoters(voters)).await?;
         }
-        // If the replica is not a member at all, this succeeds too, so a caller that lost the response can ask again.
+        // Removing a non-member succeeds, so a caller that lost the response can retry.
         self.remove_learners(learners).await
     }
 
@@ -398,8 +399,8 @@ impl Node {
     /// Completes a change that an earlier leader started. Until then, commits need a majority of both the old and the
     /// new voters.
     pub async fn finish_joint_membership(&self) {
-        // A joint membership is the first half of a change. If the lock below is taken, a running step will complete
-        // it. Otherwise a change that adds nobody makes openraft write the final membership.
+        // A joint membership is the first half of a change. If the lock below is held, a running step will complete it.
+        // Otherwise a no-op change makes openraft write the final membership.
         if !is_joint(&self.raft_metrics()) {
             return;
         }
@@ -422,7 +423,7 @@ impl Node {
             .map_err(|error| self.change_error(error))
     }
 
-    /// Converts Raft's error for a membership change into the error that the operator sees.
+    /// Converts a Raft membership error into an operator-facing error.
     fn change_error(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ApiError {
         match error {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
@@ -438,17 +439,17 @@ impl Node {
     }
 }
 
-/// Whether the cluster is halfway through a change of its voters, so that it has both an old and a new set of them.
+/// Whether the cluster is in joint consensus, with both an old and a new voter set.
 fn is_joint(report: &RaftMetrics) -> bool {
     report.membership_config.membership().get_joint_config().len() > 1
 }
 
-/// The error for a membership change that does not fit the present state of the cluster.
+/// The error for a membership change that conflicts with the current cluster state.
 fn conflict(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipConflict, text)
 }
 
-/// The error for a membership change that cannot run now, but may succeed if it is repeated later.
+/// The error for a membership change that cannot run now, but may succeed on retry.
 fn busy(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipBusy, text)
 }

@@ -8,7 +8,7 @@
 //! # Requests
 //!
 //! - [`Node::submit`] puts operations into the log, and returns their outcomes.
-//! - [`Node::read`] serves queries from the applied state, after a quorum has confirmed the leader (`read_index.rs`).
+//! - [`Node::read`] serves queries from the applied state, after a quorum confirms the leader (`read_index.rs`).
 //! - `members.rs` adds and removes replicas, `transfer.rs` transfers leadership, and `health.rs` describes the replica.
 //!
 //! # Jobs that no request starts
@@ -47,7 +47,7 @@
 //! ```
 //!
 //! Start with `Node::admit`, [`Node::submit`] and [`Node::read`] in this file. Then read `start.rs`, which creates the
-//! node and starts all jobs.
+//! node and starts all background jobs.
 
 mod capacity;
 mod catch_up;
@@ -129,16 +129,16 @@ use crate::{
     state_machine::{ReplicatedState, adapter::OrderRaft, condition::Condition},
 };
 
-/// The longest time that a read waits to be confirmed by a quorum and released.
+/// How long a read may wait for quorum confirmation and release.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request that may read more items than this runs on a blocking thread, so that it cannot hold up Raft.
+/// A request that may read more items than this runs on a blocking thread, so that it cannot stall Raft.
 const INLINE_READS_MAX: usize = 64;
 
 /// The shared state of one replica.
 pub struct Node {
     raft_id: RaftId,
     cluster_id: String,
-    /// Whether a repair created this incarnation, which must then ask the leader for the vote of the earlier one.
+    /// Whether a repair created this incarnation, which must then ask the leader for its predecessor's vote.
     rejoins: bool,
     config: Arc<ClusterConfig>,
     raft: OrderRaft,
@@ -148,7 +148,7 @@ pub struct Node {
     data: PathBuf,
     log: LogStore,
     condition: Arc<Condition>,
-    /// How the state of each other voter compares with that of this replica.
+    /// How each other voter's state compares with this replica's.
     comparisons: Mutex<BTreeMap<RaftId, Comparison>>,
     gate: Arc<Gate>,
     events: Arc<Events>,
@@ -157,10 +157,10 @@ pub struct Node {
     /// The latest result of [`Node::report`], without the age of the quorum's acknowledgement, which changes all the
     /// time.
     reported: watch::Sender<Option<StatusReport>>,
-    /// The warnings of the frontends and the catalog that are connected, by process.
+    /// Warnings from the connected frontends and catalog, by process.
     pub(crate) heard_warnings: Mutex<BTreeMap<String, Vec<String>>>,
     pub(crate) claims: ClusterClaims,
-    /// The requests that wait for the proposer to put them into a log entry.
+    /// Requests queued for the proposer.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
@@ -168,9 +168,9 @@ pub struct Node {
     transfer: TransferState,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
-    /// The index at which the log ended when this replica last returned or lost its quorum.
+    /// The last log index when this replica last returned or lost its quorum.
     absent_after: watch::Sender<u64>,
-    /// The last term in which a frontend has found this replica as the leader.
+    /// The last term in which a frontend discovered this replica as the leader.
     found_in_term: AtomicU64,
     /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
@@ -190,7 +190,7 @@ impl Node {
         &self.cluster_id
     }
 
-    /// The port of the service listener in the configuration; 0 if the replica is not in it.
+    /// The configured service port; 0 if this replica is not in the configuration.
     pub(crate) fn service_port(&self) -> u16 {
         self.config.replica(self.id()).map_or(0, |replica| replica.service.port())
     }
@@ -208,7 +208,7 @@ impl Node {
         &self.frontends.roster
     }
 
-    /// The status that this replica sends to the frontends and the catalog. They find the leader by it.
+    /// The status that this replica sends to the frontends and the catalog, which use it for leader discovery.
     pub(crate) fn report(&self) -> StatusReport {
         let status = self.status();
         StatusReport {
@@ -224,7 +224,7 @@ impl Node {
         }
     }
 
-    /// Returns a receiver that is notified whenever the result of [`Self::report`] has changed.
+    /// Returns a receiver that is notified whenever the result of [`Self::report`] changes.
     pub(crate) fn watch_report(&self) -> watch::Receiver<Option<StatusReport>> {
         self.reported.subscribe()
     }
@@ -238,7 +238,7 @@ impl Node {
         }
     }
 
-    /// Whether this replica can do the work of its `role`: a leader accepts requests, and a follower or learner hears
+    /// Whether this replica is ready for its `role`: a leader accepts requests, and a follower or learner hears from
     /// the leader and keeps up with the log.
     fn is_ready(&self, role: Role) -> bool {
         match role {
@@ -253,8 +253,8 @@ impl Node {
         role == Role::Leader && self.why_no_commit().is_some()
     }
 
-    /// Records the health checks with which a frontend has found this leader. Only the first frontend of each term
-    /// counts, or an unstable link would flood the event log.
+    /// Records the health checks with which a frontend discovered this leader. Only the first frontend of each term
+    /// counts, or a flapping link would flood the event log.
     pub(crate) fn note_found(&self, term: u64, mut checks: Vec<HealthCheck>) {
         if term == self.status().term && self.found_in_term.swap(term, Ordering::Relaxed) != term {
             checks.truncate(self.voters().len());
@@ -271,7 +271,7 @@ impl Node {
         started.map_err(|fatal| ApiError::new(ErrorKind::Internal, fatal.to_string()))
     }
 
-    /// This replica's present role, term and log positions. On a leader, the result also says when a quorum last
+    /// This replica's current role, term and log positions. On a leader, the result also says when a quorum last
     /// acknowledged it.
     pub fn status(&self) -> ReplicaStatus {
         let mut status = {
@@ -292,8 +292,8 @@ impl Node {
         status::voters(&self.membership(), &self.peers.ports)
     }
 
-    /// The last time at which a quorum is known to have accepted this replica as the leader of `term`. That is when the
-    /// newest message was sent that a quorum has acknowledged. `None` if no quorum has acknowledged any.
+    /// The last time at which a quorum is known to have accepted this replica as the leader of `term`. This is the send
+    /// time of the newest quorum-acknowledged message. `None` if no quorum has acknowledged any.
     fn quorum_ack(&self, term: u64, members: &StoredMembership) -> Option<Instant> {
         let sent = |id| {
             if id == self.raft_id {
@@ -338,7 +338,7 @@ impl Node {
         Ok(status)
     }
 
-    /// Returns the id of the catalog's cluster if this cluster has taken its place by mistake, and so must not serve.
+    /// Returns the id of the catalog's cluster if this cluster has taken its place accidentally, and so must not serve.
     /// That happens in two ways: an empty cluster was created while the catalog was down, or replicas were started from
     /// their old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
@@ -358,7 +358,7 @@ impl Node {
         self.clock.settle().await?;
         self.admit()?;
         // An admitted leader has applied all entries of earlier terms, so it knows the cluster version. The version
-        // never falls, so an operation that passes this check is still allowed when its entry is applied.
+        // never decreases, so an operation that passes this check is still allowed when its entry is applied.
         let version = self.state.cluster_version();
         if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
@@ -376,8 +376,8 @@ impl Node {
         self.propose(operations).await
     }
 
-    /// Queues `operations` for the proposer, which puts them into a log entry, and waits for their decisions. Fails at
-    /// once, with nothing proposed, if the queue is full or the proposer has stopped.
+    /// Queues `operations` for the proposer, which puts them into a log entry, and waits for their decisions. Fails
+    /// immediately, with nothing proposed, if the queue is full or the proposer has stopped.
     async fn propose(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let (reply, answer) = oneshot::channel();
         let submission = Submission { operations, context: RequestContext::current(), reply };
@@ -386,7 +386,7 @@ impl Node {
             TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
                 .with_outcome(CommitStatus::NotApplied),
         })?;
-        // If the proposer drops the reply channel, the replica is stopping, and the entry may be committed or not.
+        // If the proposer drops the reply channel, the replica is stopping, and the entry may or may not be committed.
         answer.await.map_err(|_| stopping())?
     }
 
@@ -397,21 +397,21 @@ impl Node {
     }
 
     /// Executes queries on the leader, so that they see every trade that was acknowledged before the call. It takes the
-    /// commit index, confirms the leadership with a quorum, and reads. It returns only when no cache can show a
-    /// quantity that is older than the results (lease rule R5).
+    /// commit index, confirms leadership with a quorum, and reads. It returns only when no cache can show a quantity
+    /// that is older than the results (lease rule R5).
     ///
     /// # Errors
     /// As [`Self::submit`], without an outcome; `internal` if the store fails.
     pub async fn read(&self, reads: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
-        // The field `outcome` says whether a trade happened, so it is removed from the error of a read.
+        // The field `outcome` says whether a trade happened, so it is removed from read errors.
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         let leadership_lost = || {
             ApiError::new(ErrorKind::NoLeader, "the leader changed during the read; try again")
                 .with_leader(self.status().leader)
         };
         let confirmed = async {
-            // ReadIndex (Ongaro's thesis, section 6.4). Without the quorum round, a deposed leader would report that an
-            // order of its successor does not exist.
+            // ReadIndex (Raft dissertation, section 6.4). Without the quorum round, a deposed leader would report that
+            // an order committed by its successor does not exist.
             let read_index = self.confirm_leadership(status.term).await.ok_or_else(leadership_lost)?;
             self.wait_applied(read_index).await;
             // Wait until no cache has quantities from before `read_index`. Otherwise a client could learn of an order,
@@ -452,7 +452,7 @@ impl Node {
             }
             Ok((answers, shown))
         };
-        // A few items are read quickly. More, or a wait for the index, could block the runtime thread and with it Raft.
+        // Small reads are fast. A large read, or a wait for the index, could block the runtime thread and with it Raft.
         let result = if is_slow {
             tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(Fault::new(FaultKind::Io, error)))
         } else {
@@ -460,7 +460,7 @@ impl Node {
         };
         let (answers, shown) = result.map_err(|fault| {
             tracing::error!(%fault, "cannot read orders");
-            ApiError::new(ErrorKind::Internal, "the order store failed; see the log of the replica")
+            ApiError::new(ErrorKind::Internal, "the order store failed; see the replica's log")
         })?;
         self.gate.pass(shown).await.map_err(|LeadershipLost| leadership_lost())?;
         Ok(answers)
@@ -499,7 +499,7 @@ impl Node {
         self.gate.grant(term, end, committed.map_or(0, |id| id.index))
     }
 
-    /// The leader to show to operators; `None` if this replica no longer hears that leader. Raft itself names a dead
+    /// The leader to show to operators; `None` if this replica no longer hears from it. Raft keeps reporting a dead
     /// leader until the next term starts, which never happens without a quorum.
     pub(crate) fn present_leader(&self, status: &ReplicaStatus) -> Option<ReplicaId> {
         if status.role == Role::Leader || self.hears_leader() { status.leader } else { None }
@@ -575,7 +575,7 @@ async fn role_changed(
     Ok(())
 }
 
-/// The error for a request that was with the proposer when the replica stopped. Its entry may still be committed.
+/// The error for a request that was pending in the proposer when the replica stopped. Its entry may still be committed.
 fn stopping() -> ApiError {
     let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
     ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown)

@@ -32,7 +32,7 @@ use crate::{
 
 /// The loop runs whenever a link or a peer's status changes, and at least this often.
 const ROUND_EVERY: Duration = Duration::from_millis(100);
-/// A clock that differs from those of the other replicas by at least this many seconds causes a warning.
+/// Clock skew of at least this many seconds from the other replicas triggers a warning.
 const CLOCK_WARNING_SECONDS: u64 = 5;
 
 /// Keeps the links to all other members open, until `shutdown`. Each round also updates what depends on those links:
@@ -61,7 +61,7 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
         let report = node.raft_metrics();
         *node.peers.leads_term.lock() = (established_leader(&report) == Some(report.id)).then_some(report.current_term);
-        // Setting the switch wakes Raft, so set it only when it changes.
+        // Setting the flag wakes Raft, so set it only when it changes.
         let are_due = heartbeats.are_due(&node, &report);
         if node.sends_heartbeats() != are_due {
             node.raft.runtime_config().heartbeat(are_due);
@@ -79,8 +79,8 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
     }
 }
 
-/// Passes the clock readings of the voters to the cluster's clock, and warns if the clock of this machine is wrong.
-/// Followers do this too, so that they know the time as soon as they are elected.
+/// Passes the voters' clock readings to the cluster's clock, and warns if the local clock is wrong. Followers do this
+/// too, so that they know the time as soon as they are elected.
 fn compare_clocks(node: &Node, members: &StoredMembership) {
     node.clock.retain(|replica| members.voter_ids().any(|voter| voter.replica == replica));
     for voter in members.voter_ids() {
@@ -88,14 +88,14 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
             node.clock.heard(voter.replica, status.time, *arrived);
         }
     }
-    // Right after a jump of this machine's clock, it is not known yet which clock is wrong, so do not warn.
+    // Right after a local clock jump, it is not known yet which clock is wrong, so do not warn.
     if node.clock.is_in_doubt() {
         return;
     }
     let own = Timestamp::of(SystemTime::now());
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
     // A reading can be 3 s old, because only then does a silent link close. So a smaller difference than
-    // `CLOCK_WARNING_SECONDS` may be a mere delay.
+    // `CLOCK_WARNING_SECONDS` may just be delay.
     let text = |seconds| format!("the clock is {seconds} s away from the other replicas' clocks; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }
@@ -112,7 +112,7 @@ impl Node {
         members.into_iter().filter(|id| *id != self.raft_id)
     }
 
-    /// The round trips to the other members that respond, in milliseconds.
+    /// Round-trip times to the other responsive members, in milliseconds.
     pub(super) fn round_trips_ms(&self) -> BTreeMap<ReplicaId, f64> {
         let millis = |id: RaftId| Some((id.replica, self.peers.get(id).round_trip()?.as_micros() as f64 / 1_000.0));
         self.others().filter_map(millis).collect()

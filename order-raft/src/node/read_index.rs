@@ -28,8 +28,8 @@ pub(crate) struct ReadIndex {
 
 impl Node {
     /// Confirms that this replica still leads in `term`: sends a heartbeat, and waits until a quorum has acknowledged a
-    /// message that was sent after this call began. Returns the commit index from the start of the call, or `None` if
-    /// the wait takes too long or the term is over. This replica must already have committed an entry of `term`.
+    /// message that was sent after this call started. Returns the commit index from the start of the call, or `None` if
+    /// the wait times out or the term is over. This replica must already have committed an entry of `term`.
     pub(super) async fn confirm_leadership(&self, term: u64) -> Option<u64> {
         let began = Instant::now();
         // Read the term from Raft's own state, because the metrics may not show yet that this replica has voted for
@@ -58,7 +58,7 @@ impl Node {
 
     /// Sends each follower a heartbeat without waiting for the next interval.
     pub(super) async fn send_heartbeats(&self) {
-        // Otherwise a stream of reads would keep a leader in office that has fallen silent on purpose.
+        // Otherwise a stream of reads would keep a deliberately silent leader in office.
         if !self.sends_heartbeats() {
             return;
         }
@@ -68,8 +68,8 @@ impl Node {
         let _ = self.raft.trigger().heartbeat().await;
     }
 
-    /// Waits until the condition `holds` is true, and checks it after each acknowledgement from a follower. Returns
-    /// false if it is still not true after `limit`.
+    /// Waits until the condition `holds` is true, rechecking after each acknowledgement from a follower. Returns false
+    /// if it is still not true after `limit`.
     pub(super) async fn wait_acknowledged(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
         let waiting = async {
             loop {
@@ -84,8 +84,8 @@ impl Node {
         timeout(limit, waiting).await.is_ok()
     }
 
-    /// Takes the commit index, then confirms with a quorum that this replica still leads. A leader that is cut off may
-    /// not know yet that another one acknowledges trades.
+    /// Takes the commit index, then confirms with a quorum that this replica still leads. A partitioned leader may not
+    /// know yet that another one is acknowledging trades.
     ///
     /// # Errors
     /// `not_leader`, `no_leader` or `no_quorum`.
@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Returns once this replica has applied everything that any leader acknowledged before the call. Its own commit
-    /// index does not prove that: it stands still while the replica receives no entries.
+    /// index does not prove that: it does not advance while the replica receives no entries.
     ///
     /// # Errors
     /// As [`Self::read_index`]; `overloaded` if this replica does not catch up within [`READ_TIMEOUT`].
@@ -134,7 +134,7 @@ impl Node {
     /// cluster responds.
     async fn read_index_of_leader(&self) -> Result<ReadIndex, ApiError> {
         let no_leader = |why: String| Err(ApiError::new(ErrorKind::NoLeader, why));
-        // Raft remembers a leader until the next election. Do not wait for a timeout from one that is gone.
+        // Raft remembers a leader until the next election. Avoid waiting for a dead one to time out.
         if !self.hears_leader() {
             return no_leader(self.why_no_leader());
         }
@@ -144,8 +144,8 @@ impl Node {
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
             Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),
-            // Another cluster has responded, so its index means nothing here. That happens after a restore, because the
-            // new cluster has the addresses of the old one.
+            // Another cluster responded, so its index means nothing here. That happens after a restore, because the new
+            // cluster reuses the old addresses.
             Ok(Data { data }) => {
                 no_leader(format!("address {} now belongs to cluster {}", leader.admin, data.cluster_id))
             }

@@ -33,17 +33,17 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(watch_corruption(&node)).await;
 }
 
-/// Checks about twice a second whether this replica has corrupt data. If it has, and the others can do without it, the
-/// replica gives up any leadership and reports the corruption as a fault, which restarts it into its repair.
+/// Checks about twice a second whether this replica has corrupt data. If so, and the others can do without it, the
+/// replica gives up any leadership and reports the corruption as a fault, which restarts it for repair.
 async fn watch_corruption(node: &Node) -> ! {
     loop {
         let applied = node.state.applied_index();
-        // The pause depends on the replica's number. So if two corrupt replicas have asked to leave at the same moment
-        // and blocked each other, their next attempts come at different times.
+        // Stagger the delay by replica number, so that two corrupt replicas that asked to leave simultaneously and
+        // blocked each other retry at different times.
         sleep(ROUND_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
         let Some((part, corruption)) = node.condition.corruption() else {
             // There is no corruption, or a snapshot from the leader has repaired it. Delete any state that was fetched
-            // for a repair. If the deletion fails, a later round repeats it.
+            // for a repair. If the deletion fails, a later round retries.
             let _ = replacement::discard(&node.data).await;
             continue;
         };
@@ -65,7 +65,7 @@ async fn watch_corruption(node: &Node) -> ! {
                 if is_new {
                     tracing::error!("{corruption}; the replica keeps its vote, and {obstacle:#}");
                 }
-                // Pause for as long as the attempt took, because a long attempt has put load on other replicas.
+                // Back off for as long as the attempt took, because a long attempt puts load on other replicas.
                 sleep(started.elapsed()).await;
             }
         }
@@ -80,20 +80,20 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
         let request = StateRequest {
             cluster_id: node.cluster_id.clone(),
             through: index_of(node.log.bounds().purged),
-            // The log grows meanwhile, and a full disk would stop a replica that works.
+            // The log grows meanwhile, and a full disk would stop a working replica.
             bytes_max: free_bytes(&node.data) / 2,
         };
         replacement::obtain(&node.data, node.id(), &node.config, &node.caller, &request).await?;
         // The log may have been purged during a long transfer, and then may not continue the fetched state.
         ensure!(index_of(node.log.bounds().purged) == request.through, "the repair needs a newer state");
-        // If this leader cannot commit anyway, leave at once: a restart interrupts no trades. The cause may even be a
-        // follower that waits for a snapshot, which the corrupt state cannot supply.
+        // If this leader cannot commit anyway, leave immediately: a restart interrupts no trades. The cause may even be
+        // a follower that waits for a snapshot, which the corrupt state cannot supply.
         if node.is_stalled(node.status().role) {
             return Ok(());
         }
     }
     // Set the flag before asking the others. If two replicas want to leave at the same time, at least one of them then
-    // sees the flag of the other, so they never both leave while counting on each other.
+    // sees the other's flag, so they never both leave while counting on each other.
     node.condition.is_leaving.store(true, Ordering::SeqCst);
     let membership = node.membership();
     let staying = join_all(membership.voter_ids().map(|id| stays(node, id, applied))).await;
@@ -102,9 +102,9 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns `id` if that voter works and is not about to leave for a repair of its own. Only a leader knows what the
-/// others store ([`Node::why_not_working`]). So here a voter counts as working if it has room and has applied the log
-/// index `applied`.
+/// Returns `id` if that voter works and is not about to leave for its own repair. Only a leader knows what the others
+/// store ([`Node::why_not_working`]). So here a voter counts as working if it has space and has applied the log index
+/// `applied`.
 async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
     let peer = node.peers.get(id);
     let status = peer.status()?;

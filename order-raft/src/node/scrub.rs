@@ -1,7 +1,8 @@
 //! Reads the whole log and state periodically, because RocksDB verifies a checksum only when it reads the data.
 //!
-//! A follower hardly ever reads old data. Without a *scrub*, it would find corruption only when it becomes the leader, and
-//! by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on it.
+//! A follower hardly ever reads old data. Without a *scrub*, it would find corruption only when it becomes the leader,
+//! and by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on
+//! it.
 
 use std::time::Duration;
 
@@ -11,10 +12,9 @@ use tokio::time::sleep;
 use super::Node;
 use crate::{raft::fault::Fault, state_machine::families::FAMILIES};
 
-/// The pause between two scrubs. The first scrub starts when the replica starts, because files are often corrupted
-/// during an outage.
+/// The interval between scrubs. The first scrub runs at startup, because files are often corrupted during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
-/// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
+/// Throttles the scrub to about 1 MiB per pause, so that it barely affects trades.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
 /// Scrubs now, and again after each pause of [`SCRUB_EVERY`]. Never returns.
@@ -25,17 +25,17 @@ pub(super) async fn repeat(node: &Node) {
     }
 }
 
-/// Reads the whole log and the whole state once, so that their checksums are verified. Corruption is recorded for a later
-/// repair, and the result is logged.
+/// Reads the entire log and state once to verify their checksums. Corruption is recorded for a later repair, and the
+/// result is logged.
 async fn scrub(node: &Node) {
-    // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old entries
-    // now. `repair.rs` decides when the replica can leave for a repair.
+    // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old
+    // entries now. `repair.rs` decides when the replica can leave for a repair.
     let log = scrub_log(node).await.inspect_err(|fault| {
         if fault.is_untrusted() {
             node.condition.old_log_corruption.get_or_init(|| fault.clone());
         }
     });
-    // The state store records any corruption that it finds by itself.
+    // The state store itself records any corruption it finds.
     let state = scrub_state(node).await;
     match log.and(state) {
         Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
@@ -43,12 +43,11 @@ async fn scrub(node: &Node) {
     }
 }
 
-/// Reads all log entries in small portions with pauses between them, which verifies their checksums. Returns the first
-/// fault that it finds.
+/// Reads all log entries in small, throttled batches to verify their checksums. Returns the first fault.
 async fn scrub_log(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.bounds().last.map(|id| id.index);
-    // The index at which the next portion starts; `None` when the whole log has been read.
+    // The index at which the next batch starts; `None` when the whole log has been read.
     let mut next = Some(0);
     while let Some(start) = next
         && next <= end
@@ -60,11 +59,10 @@ async fn scrub_log(node: &Node) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Reads every column family of the state database in small portions with pauses between them, which verifies the
-/// checksums. Returns the first fault that it finds.
+/// Reads every state column family in small, throttled batches to verify the checksums. Returns the first fault.
 async fn scrub_state(node: &Node) -> Result<(), Fault> {
     for family in FAMILIES {
-        // The key at which the next portion starts. The empty key is the start, and `None` means the end.
+        // The key at which the next batch starts. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;
@@ -90,7 +88,7 @@ mod tests {
         let node = &cluster.node;
         let write = async || cluster.write(vec![buy("k".repeat(200)); 500]).await.log_index;
         while Some(write().await) < node.log.scrub(0).unwrap() {}
-        // The first portion has looked at the entry that did not fit, so corrupt the next one.
+        // The first batch already read the entry that did not fit, so corrupt the next one.
         let last = write().await;
         assert_eq!(in_time(scrub_log(node)).await, Ok(()));
 

@@ -39,12 +39,12 @@ use crate::{
     },
 };
 
-/// The maximum number of requests that wait for the proposer. Further requests are rejected as overloaded.
+/// The capacity of the proposer's queue. Further requests are rejected as overloaded.
 pub(super) const SUBMISSIONS_MAX: usize = 4_096;
-/// How long the other replicas of a new cluster leave the first election to the one with the highest id.
+/// The head start that the replica with the highest id gets in a new cluster's first election.
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 
-/// The content of a data directory that has passed the checks at the start.
+/// The contents of a data directory that passed the startup checks.
 pub(crate) struct Stores {
     pub(crate) identity: Identity,
     pub(crate) log: LogStore,
@@ -54,7 +54,7 @@ pub(crate) struct Stores {
 /// A running node, and the parts of it that the admin routes and the shutdown need.
 pub(crate) struct Started {
     pub(crate) node: Arc<Node>,
-    /// The node's tasks. None of them ends before the token `work`, which was passed to [`start`], is cancelled.
+    /// The node's tasks. None exits until the `work` token passed to [`start`] is cancelled.
     pub(crate) tasks: JoinSet<()>,
     pub(crate) raft: OrderRaft,
     pub(crate) gate: Arc<Gate>,
@@ -92,8 +92,8 @@ pub(crate) async fn start(
         openraft::Raft::new(raft_id, raft_config, network.clone(), raft_log, StateMachine::new(Arc::clone(&state)))
             .await
             .context("cannot start Raft")?;
-    // The members are read only after Raft has started. After a crash, Raft first applies the newest entries again, and
-    // the membership may be in one of them.
+    // The members are read only after Raft has started. After a crash, Raft first replays the newest entries, and the
+    // membership may be in one of them.
     peers.ports.load(state.summary().position.membership.nodes(), &config);
     check_members_configured(&state, &config, &peers, &identity, data)?;
     let frontends = Arc::new(Frontends::new());
@@ -172,16 +172,16 @@ pub(crate) async fn start(
         incoming: data.join("incoming"),
         on_event,
     };
-    // Frontends try the replica with the highest id first. So in a new cluster, that replica starts an election at
-    // once, while the others wait for a while before they start their own.
+    // Frontends try the replica with the highest id first. So in a new cluster, that replica starts an election
+    // immediately, while the others delay theirs.
     let mut first_election_at = None;
     if is_new && !node.rejoins {
         if config.replicas.iter().all(|replica| replica.id <= node.id()) {
-            // If the others are not up yet, the election timer tries again.
+            // If the others are not up yet, the election timer retries.
             let with_pre_vote = true;
             raft.trigger().elect(with_pre_vote).await.context("cannot start the first election")?;
         } else {
-            // If its first attempt fails, that replica's timer needs up to two of the longest timeouts for the next.
+            // If its first attempt fails, that replica's timer needs up to twice the maximum timeout to retry.
             let retry = 2 * Duration::from_millis(config.raft.election_timeout_max_ms());
             first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT + retry);
         }
@@ -191,14 +191,14 @@ pub(crate) async fn start(
     Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
 }
 
-/// Runs the jobs that keep the state up to date without a request, and watches the disk space, until `shutdown`.
+/// Runs the background jobs that maintain the state and monitor disk space, until `shutdown`.
 async fn run_upkeep(node: Arc<Node>, shutdown: CancellationToken) {
     let timed =
         async { tokio::join!(upgrade::raise_version(&node), sweeper::sweep_holds(&node), capacity::watch(&node)) };
     tokio::join!(shutdown.run_until_cancelled(timed), indexer::extend_index(&node, &shutdown));
 }
 
-/// Runs the jobs that look for wrong or corrupt data, until `shutdown`.
+/// Runs the jobs that detect divergent or corrupt data, until `shutdown`.
 async fn check_data(node: Arc<Node>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(async { tokio::join!(divergence::watch(&node), scrub::repeat(&node)) }).await;
 }
@@ -218,7 +218,7 @@ fn check_members_configured(
     data: &Path,
 ) -> Result<()> {
     // Two clusters on one host differ only in their ports. So all ports may change at once only if something else shows
-    // that this is the right directory: `bazaar cluster` keeps the id of its cluster beside it.
+    // that this is the right directory: `bazaar cluster` keeps its cluster id beside it.
     let noted = std::fs::read_to_string(data.with_file_name(CLUSTER_ID_FILE));
     let members: Vec<String> = if noted.is_ok_and(|id| identity.cluster_id.as_deref() == Some(id.trim())) {
         let position = state.summary().position;
@@ -239,7 +239,7 @@ fn check_members_configured(
     )
 }
 
-/// Builds openraft's configuration from the `[raft]` settings, and switches off what this crate does by itself.
+/// Builds openraft's configuration from the `[raft]` settings, and disables what this crate implements itself.
 fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
     let tuning = &config.raft;
     Config {
@@ -251,16 +251,16 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
         // `log_purge` purges the log instead, because it knows which followers are catching up.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // The pauses after failed calls to a follower. They stay at 200 ms, so a follower that returns soon gets
-        // entries.
+        // Backoff after failed calls to a follower. It is capped at 200 ms, so a returning follower gets entries
+        // quickly.
         backoff: Some("20ms 40ms 80ms 160ms ...200ms".to_owned()),
-        // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
+        // A replica increments its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),
         // The `Detector` decides when the timer may start an election.
         enable_elect: false,
-        // Otherwise a restarted leader would start an election at once, without a pre-vote, and could disturb the
-        // election of its successor. It never continues its old term, whatever this setting is.
+        // Otherwise a restarted leader would start an election immediately, without a pre-vote, and could disrupt its
+        // successor's election. It never resumes its old term, regardless of this setting.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

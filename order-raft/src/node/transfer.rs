@@ -1,4 +1,4 @@
-//! Planned leadership transfers: before a stop, on an operator's request, or to a preferred replica.
+//! Planned leadership transfers: before shutdown, on an operator's request, or to a preferred replica.
 
 use std::{
     cmp::Reverse,
@@ -19,10 +19,10 @@ use crate::{
     },
 };
 
-/// A follower that lacks more log entries than this cannot take over.
+/// A follower that lags by more entries than this cannot take over.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
-/// How long the successor may take to receive the rest of the log. This timeout and the two below are extended by the
-/// time for the network and for the successor's disk.
+/// How long the successor may take to receive the rest of the log. This timeout and the two below are extended to allow
+/// for network latency and the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to acknowledge a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -35,8 +35,8 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct TransferState(Mutex<Option<(ReplicaId, u64)>>);
 
 impl TransferState {
-    /// The replica to which the leadership of `term` is being transferred, if any. Any election ends a transfer, also one
-    /// that this replica wins.
+    /// The replica to which the leadership of `term` is being transferred, if any. Any election ends a transfer, even
+    /// one that this replica wins.
     pub(super) fn successor(&self, term: u64) -> Option<ReplicaId> {
         self.0.lock().and_then(|(to, ends)| (ends == term).then_some(to))
     }
@@ -57,14 +57,14 @@ struct TransferGuard<'a>(&'a TransferState);
 
 impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        // Clear the successor in the `TransferState` that this guard refers to, so that the leader accepts requests again.
+        // Clear the successor so that the leader accepts requests again.
         *self.0.0.lock() = None;
     }
 }
 
 impl Node {
-    /// Transfers the leadership, if this replica has it, to the follower with the longest log. A replica does this
-    /// before it stops, so that clients need not wait for failure detection and an election.
+    /// Transfers leadership, if this replica has it, to the follower with the longest log. A replica does this before
+    /// it stops, so that clients need not wait for failure detection and an election.
     ///
     /// # Errors
     /// `transfer_failed`: no follower responds, or as [`Self::transfer_to`].
@@ -81,8 +81,8 @@ impl Node {
             .filter(|id| self.answered_recently(&report, *id))
             .filter_map(|id| Some((self.is_fit_to_lead(&report, id), Reverse(lag_entries(&report, id)?), id)))
             .collect();
-        // The best one may have a fault that nobody knows yet, such as a disk that has just become slow. Without a second
-        // try, it could win the election after this replica has gone.
+        // The best candidate may have an undetected fault, such as a disk that has just become slow. Without a second
+        // attempt, it could win the election after this replica has gone.
         let mut first_error = None;
         for (_, _, to) in ranked.into_iter().rev().take(2) {
             let Err(error) = self.transfer_to(to, why).await else { return Ok(()) };
@@ -98,7 +98,7 @@ impl Node {
         Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter responds")))
     }
 
-    /// Whether a follower could take over: it responds, stores entries in time, has room on its disk, and can read all
+    /// Whether a follower could take over: it responds, stores entries in time, has free disk space, and can read all
     /// its data.
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         self.why_not_working(report, id).is_none()
@@ -106,22 +106,22 @@ impl Node {
             && !self.peers.get(id).status().is_some_and(|status| status.is_corrupt)
     }
 
-    /// The time that a follower needs for a sync, if that is far longer than the quorum needs. Trades do not wait for such
-    /// a follower, but during a transfer to it they would. It would also lose its election, because the timers of the
-    /// others allow only for the disks of a quorum.
+    /// A follower's sync latency, if it is far higher than the quorum's. Trades do not wait for such a follower, but
+    /// during a transfer to it they would. It would also lose its election, because the others' timers allow only for a
+    /// quorum's disks.
     fn too_slow_sync(&self, id: RaftId) -> Option<Duration> {
         let of_quorum = *self.peers.quorum_sync_time.lock();
         self.peers.get(id).status().map(|status| status.sync_time).filter(|time| self.is_far_slower(*time, of_quorum))
     }
 
-    /// Compares two times for a sync. A difference below the election timeout does not count.
+    /// Compares two sync latencies. A difference below the election timeout is ignored.
     fn is_far_slower(&self, time: Duration, other: Duration) -> bool {
         time > 2 * other + Duration::from_millis(self.config.raft.election_timeout_ms)
     }
 
     /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
-    /// leader. The leader accepts if no frontend reaches it. Does nothing unless this replica is a voter that hears its
-    /// leader, and its disk is not far slower.
+    /// leader. The leader accepts if no frontend reaches it. Does nothing unless this replica is a voter that hears
+    /// from its leader, and its disk is not far slower.
     pub fn offer_to_lead(&self) {
         let report = self.raft_metrics();
         let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
@@ -130,15 +130,15 @@ impl Node {
         if !is_voter || !self.hears_leader() || self.is_far_slower(self.log.sync_time(), leaders_sync) {
             return;
         }
-        // Mark the present leader as unreachable for frontends. Otherwise, after taking over, this replica might give
-        // the leadership straight back because the configuration prefers the highest id.
+        // Mark the current leader as unreachable for frontends. Otherwise, after taking over, this replica might
+        // transfer leadership straight back because the configuration prefers the highest id.
         self.frontends.note_unreachable(leader, Instant::now());
         if let Some(link) = self.peers.get(leader).link(LinkKind::Control) {
             link.offer(&ToPeer::OfferToLead);
         }
     }
 
-    /// Transfers the leadership to a voter: rejects new requests, waits until the voter has the whole log, starts its
+    /// Transfers leadership to a voter: rejects new requests, waits until the voter has the whole log, starts its
     /// election, and waits until it leads.
     ///
     /// # Errors
@@ -152,17 +152,16 @@ impl Node {
         result
     }
 
-    /// Asks the voter `to` to take over at once, without the checks of [`Self::transfer_to`]. If that voter lacks
-    /// entries or misses the message, the replicas hold an ordinary election.
+    /// Asks the voter `to` to take over immediately, without the checks of [`Self::transfer_to`]. If that voter is
+    /// behind or misses the message, the replicas hold an ordinary election.
     pub(super) async fn resign_for(&self, to: RaftId, why: &str) {
         self.events.note(self.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // This fails only when Raft has stopped.
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
-    /// Transfers the leadership to the voter `to`, in the steps of section 3.10 of the Raft dissertation: stop
-    /// accepting requests, let the voter catch up, and tell it to start an election. `why` is the reason for the event
-    /// log.
+    /// Transfers leadership to the voter `to`, following section 3.10 of the Raft dissertation: stop accepting
+    /// requests, let the voter catch up, and tell it to start an election. `why` is the reason for the event log.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {} {why}", to.replica));
         let report = self.raft_metrics();
@@ -172,7 +171,7 @@ impl Node {
         if let Some(time) = self.too_slow_sync(to) {
             return Err(failed(&format!("cannot take over: its disk needs {} ms per fsync", time.as_millis())));
         }
-        // Fix the limits now. The successor's disk may become slower, and trades must not wait longer for that.
+        // Compute the timeouts now. The successor's disk may become slower, and trades must not wait longer for that.
         let [catch_up_limit, take_over_limit] =
             [CATCH_UP_TIMEOUT, TAKE_OVER_TIMEOUT].map(|work| self.peers.get(to).timeout(work));
         if !self.answers_within(ANSWER_TIMEOUT, to).await {
@@ -181,7 +180,7 @@ impl Node {
         if lag_entries(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
             return Err(failed("lags too far behind to take over; try again when it has caught up"));
         }
-        // The mark below counts only in `term`, so a transfer must not begin in a later one.
+        // The marker below applies only in `term`, so a transfer must not start in a later one.
         if self.status().term != term {
             return Err(failed("cannot take over: an election took place in the meantime"));
         }
@@ -197,7 +196,8 @@ impl Node {
             return Err(failed("did not receive the rest of the log in time"));
         }
         if !is_over(&self.raft_metrics()) {
-            // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
+            // The successor starts an election immediately. Its log is as up to date as any, so the others can vote for
+            // it.
             let transferred = self.raft.trigger().transfer_leader(to).await;
             transferred.map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))?;
         }
@@ -217,14 +217,14 @@ impl Node {
     fn leader_after(&self, term: u64, report: &RaftMetrics) -> Option<RaftId> {
         let own_view = established_leader(report).map(|leader| (report.current_term, leader));
         // Raft's view changes only after this replica has synced the new vote. A slow disk is a common reason for a
-        // transfer, so also listen to what the peers say about themselves.
+        // transfer, so also check the peers' statuses.
         let claims = self.others().filter_map(|id| Some((self.peers.get(id).status()?.leads_term?, id)));
         let (newest, leader) = claims.chain(own_view).max()?;
         (newest > term).then_some(leader)
     }
 
     /// Waits until the condition `holds` is true of Raft's metrics and the peers' status. Returns false if `limit`
-    /// passes first, or if Raft stops.
+    /// elapses first, or if Raft stops.
     async fn wait_until(&self, limit: Duration, holds: impl Fn(&RaftMetrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let waiting = async {
@@ -259,8 +259,8 @@ impl Node {
         self.wait_acknowledged(peer.timeout(limit), answered).await
     }
 
-    /// Explains to an operator why `member` does not respond to the leader: the error of the last attempt to connect,
-    /// or else a general sentence. Both name the member's address.
+    /// Explains to an operator why `member` does not respond to the leader: the last connection error, or else a
+    /// generic message. Both include the member's address.
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
         let address = || self.addresses(report, member).map(|member| member.peers.clone());
         self.peers.failure(member).unwrap_or_else(|| {
@@ -275,8 +275,8 @@ impl Node {
     }
 }
 
-/// How many of the leader's log entries `member` lacks. `None` if this replica does not know, because it does not lead
-/// or the member has not confirmed any entry yet. The lag of this replica itself is 0.
+/// How many of the leader's log entries `member` is missing. `None` if this replica does not know, because it does not
+/// lead or the member has not acknowledged any entry yet. This replica's own lag is 0.
 pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
     if member == report.id {
         return Some(0);

@@ -1,7 +1,7 @@
 //! Completes a rolling upgrade by raising the cluster version (ADR 0012).
 //!
 //! The cluster version says which kinds of log entries all members can apply. While an operator replaces the binaries
-//! one by one, the version stays as it is, and the leader rejects operations that need a newer one.
+//! one by one, the version is unchanged, and the leader rejects operations that need a newer one.
 
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ use crate::raft::types::LogCommand;
 
 const VERSION_EVERY: Duration = Duration::from_millis(200);
 
-/// Proposes a higher cluster version when this replica leads and the binaries of all members support that version.
-/// Never returns.
+/// Proposes a higher cluster version when this replica leads and all members' binaries support it. Never returns.
 pub(super) async fn raise_version(node: &Node) {
     let mut ticks = ticks(VERSION_EVERY);
     loop {
@@ -22,8 +21,8 @@ pub(super) async fn raise_version(node: &Node) {
         if node.state.cluster_version() == version::NEWEST {
             continue;
         }
-        // Collect the newest version that each other member supports, or `None` for one that is not reachable. Learners
-        // count too, because they apply the log. A learner that joins later with an old binary stops when it meets the
+        // Collect the newest version that each other member supports, or `None` for an unreachable one. Learners count
+        // too, because they apply the log. A learner that joins later with an old binary stops when it encounters the
         // newer version, and so never gets a vote.
         let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.binary_version)).collect();
         // Add the version of this replica's own binary.

@@ -1,5 +1,5 @@
-//! The time that a leader writes into its entries (ADR 0020). Holds expire by that time, so one wrong clock must not
-//! decide it. The replicas tell each other their clocks, and the leader uses the median if its own clock is far off.
+//! The time that a leader writes into its entries (ADR 0020). Holds expire by that time, so one skewed clock must not
+//! decide it. The replicas exchange clock readings, and the leader uses the median if its own clock is far off.
 
 use std::{
     collections::BTreeMap,
@@ -10,15 +10,15 @@ use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, ReplicaId};
 use bazaar_shop::Timestamp;
 use parking_lot::Mutex;
 
-/// A replica prefers its own clock while it is this close to the median, because readings of the others are late by the
-/// time that they travel.
+/// A replica prefers its own clock while it is this close to the median, because remote readings lag by the network
+/// delay.
 const AGREEMENT_MS: u64 = 1_000;
 
-/// The longest time that a clock reading is assumed to travel. A reading that arrives later than this after a jump of
-/// our clock was taken after that jump.
+/// The maximum assumed network delay of a clock reading. A reading that arrives later than this after a local clock
+/// jump was taken after that jump.
 const TRAVEL_MAX: Duration = Duration::from_millis(200);
 /// The maximum number of times that [`ClusterClock::settle`] checks the clock before it gives up. The checks take about
-/// a second in all, in which several new readings should arrive.
+/// a second in total, during which several new readings should arrive.
 const SETTLE_ATTEMPTS_MAX: usize = 100;
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -27,7 +27,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub struct ClusterClock(Mutex<Readings>);
 
-/// What this replica knows about the clocks of the others.
+/// What this replica knows about the other replicas' clocks.
 #[derive(Debug, Default)]
 struct Readings {
     /// The last reading of each other replica's clock, and when it arrived. Adding the time since then gives an
@@ -52,17 +52,17 @@ impl Readings {
 
     /// Whether our clock disagrees with the median, and no fresh reading has confirmed the disagreement yet.
     ///
-    /// There are two possible causes. Our clock may have jumped. Or all replicas have slept, as on a laptop: the
-    /// monotonic clock stands still meanwhile, so our estimates of the other clocks are behind. Only a new reading
-    /// tells the two apart.
+    /// There are two possible causes. Our clock may have jumped. Or all replicas were suspended, as on a laptop: the
+    /// monotonic clock stops meanwhile, so our estimates of the other clocks are behind. Only a new reading tells the
+    /// two apart.
     fn is_in_doubt(&mut self, own: Timestamp, now: Instant) -> bool {
         let Some(majority) = self.correction(own, now) else {
             self.overruled = None;
             return false;
         };
         let ahead_ms = own.millis().cast_signed() - majority.millis().cast_signed();
-        // If the difference has changed by more than the tolerance, our clock has jumped again, so the doubt starts
-        // anew.
+        // If the difference has changed by more than the tolerance, our clock has jumped again, so confirmation starts
+        // over.
         self.overruled.take_if(|(before_ms, _)| before_ms.abs_diff(ahead_ms) > AGREEMENT_MS);
         let (_, since) = *self.overruled.get_or_insert((ahead_ms, now));
         // A reading confirms the disagreement only if it was taken after the disagreement was first noticed.
@@ -89,8 +89,8 @@ impl ClusterClock {
         self.0.lock().is_in_doubt(Timestamp::of(SystemTime::now()), Instant::now())
     }
 
-    /// After a jump of this machine's clock, waits up to a second for another replica to tell the time. Otherwise a new
-    /// hold could get a deadline that has already passed. Usually it returns at once.
+    /// After a local clock jump, waits up to a second for a reading from another replica. Otherwise a new hold could
+    /// get a deadline that has already passed. Usually it returns immediately.
     ///
     /// # Errors
     /// `no_quorum` if no reading arrives.

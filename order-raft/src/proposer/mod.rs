@@ -2,11 +2,11 @@
 //!
 //! Each log entry costs a round trip and an fsync on a quorum. One entry per request would limit throughput, but
 //! waiting for a batch to fill would slow down a single client. So the proposer batches only under load: a request is
-//! proposed at once if the pipeline has room. Otherwise it waits, and shares the next entry.
+//! proposed immediately if the pipeline has capacity. Otherwise it waits, and shares the next entry.
 //!
 //! [`Proposer`] makes these decisions without I/O: it takes an event and returns effects. [`task`] feeds it the events,
-//! and carries out the effects. [`clock`] supplies the time that is written into each entry. Sizes are counted in
-//! *items*: a trade is one item, and a basket has one for each line.
+//! and executes the effects. [`clock`] supplies the time that is written into each entry. Sizes are counted in *items*:
+//! a trade is one item, and a basket has one for each line.
 //!
 //! ```text
 //! request --> queue --> proposed --> applied --> response
@@ -40,8 +40,8 @@ const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 /// While this many items (trades, or lines of baskets) are proposed but not applied, only small requests are proposed.
 /// Two full entries keep the replicas busy. More would only delay other requests, heartbeats and health checks.
 const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
-/// A request with at most this many items is small, and may overtake larger ones that wait for room. The limit is so
-/// low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
+/// A request with at most this many items is small, and may overtake larger ones that are waiting for capacity. The
+/// limit is so low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones never starve.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
 /// The maximum number of items (trades, or lines of baskets) in all pending requests.
 const PENDING_ITEMS_MAX: usize = 262_144;
@@ -54,12 +54,12 @@ pub type ProposalKey = u64;
 /// The input of [`Proposer::step`].
 #[derive(Debug)]
 pub enum ProposerEvent {
-    /// A request has arrived with this many operations. `items` is its size: a trade counts as one, and a basket as the
+    /// A request arrived with this many operations. `items` is its size: a trade counts as one, and a basket as the
     /// number of its lines.
     Submit { request: RequestKey, operations: usize, items: usize },
     /// A proposal's entry was committed and applied, with one decision per operation.
     Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
-    /// Raft has returned an error for a proposal. Its entry may still be committed by another leader.
+    /// Raft returned an error for a proposal. Its entry may still be committed by another leader.
     ProposalFailed { proposal: ProposalKey },
     /// The entries up to this index are released: no cache has older quantities, so their requests may be acknowledged.
     Released(u64),
@@ -89,7 +89,7 @@ struct Waiting {
     items: usize,
 }
 
-/// An applied entry that waits for its release, with the decisions for all its requests in order.
+/// An applied entry awaiting release, with the decisions for all its requests in order.
 #[derive(Debug)]
 struct Applied {
     requests: Vec<Waiting>,
@@ -99,7 +99,7 @@ struct Applied {
 /// Decides which requests share a log entry, and when each request gets its response. It does no I/O.
 #[derive(Debug, Default)]
 pub struct Proposer {
-    /// Requests that wait for an entry.
+    /// Requests waiting for an entry.
     queue: VecDeque<Waiting>,
     /// Requests whose entries are proposed but not applied.
     proposed: BTreeMap<ProposalKey, Vec<Waiting>>,
@@ -114,13 +114,13 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Handles an event, and returns what the caller must do: the entries to propose and the responses to send.
+    /// Handles an event and returns what the caller must do: the entries to propose and the responses to send.
     pub fn step(&mut self, event: ProposerEvent) -> Vec<ProposerEffect> {
         let mut effects = Vec::new();
         match event {
             ProposerEvent::Submit { request, operations, items } => {
-                // A request may take at most half of the remaining room. So when the queue fills up, large batches are
-                // rejected first, and single trades still get in.
+                // A request may take at most half of the remaining capacity. So when the queue fills up, large batches
+                // are rejected first, and single trades are still admitted.
                 if items > (PENDING_ITEMS_MAX - self.items) / 2 {
                     return vec![ProposerEffect::Overloaded { request }];
                 }
@@ -131,10 +131,11 @@ impl Proposer {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 if self.leading {
                     // The outcome is final, but a cache may still show the old quantity. So keep the entry until it is
-                    // released, and answer only then (lease rule R5).
+                    // released, and respond only then (lease rule R5).
                     self.applied.insert(index, Applied { requests, decisions });
                 } else {
-                    // A replica that does not lead releases no entries, so it answers "outcome unknown" at once.
+                    // A replica that is not the leader releases no entries, so it responds with "outcome unknown"
+                    // immediately.
                     self.give_up(requests, &mut effects);
                 }
             }
@@ -146,7 +147,7 @@ impl Proposer {
             ProposerEvent::Leading(leading) => {
                 // Only a leader learns of releases, so the applied entries could wait forever. Respond to their
                 // requests with "outcome unknown". The senders retry with the same keys, and get the stored outcomes
-                // from whoever leads.
+                // from the current leader.
                 self.leading = leading;
                 self.released = 0;
                 for (_, entry) in std::mem::take(&mut self.applied) {
@@ -159,12 +160,12 @@ impl Proposer {
         effects
     }
 
-    /// The index of the oldest applied entry that waits for its release; `None` if no entry waits.
+    /// The index of the oldest applied entry awaiting release; `None` if there is none.
     pub fn waits_for(&self) -> Option<u64> {
         self.applied.first_key_value().map(|(index, _)| *index)
     }
 
-    /// Responds to these requests with "outcome unknown", and frees their room.
+    /// Responds to these requests with "outcome unknown" and frees their capacity.
     fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<ProposerEffect>) {
         for waiting in requests {
             self.items -= waiting.items;
@@ -188,17 +189,18 @@ impl Proposer {
         }
     }
 
-    /// Turns queued requests into proposals for as long as the pipeline has room.
+    /// Turns queued requests into proposals while the pipeline has capacity.
     fn propose(&mut self, effects: &mut Vec<ProposerEffect>) {
         while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
             let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
             let has_room = proposed < PROPOSED_ITEMS_MAX;
-            // Without room, a small request may pass the batches before it, so that they cannot starve single trades.
+            // When the pipeline is full, a small request may overtake earlier batches, so that they cannot starve
+            // single trades.
             let position = self.queue.iter().position(|waiting| has_room || waiting.items <= SMALL_REQUEST_ITEMS_MAX);
             let Some(first) = position.and_then(|position| self.queue.remove(position)) else { return };
             let mut items = first.items;
             let mut requests = vec![first];
-            // Everything else that waits shares the entry, and thereby its fsync (group commit).
+            // Everything else in the queue shares the entry, and thereby its fsync (group commit).
             while has_room
                 && let Some(next) = self.queue.front()
                 && items + next.items <= BATCH_TRADES_MAX

@@ -21,7 +21,7 @@ use crate::{
     state_machine::{ReplicatedState, adapter::OrderRaft},
 };
 
-/// A request for the proposer: operations that go into one log entry, and the channel for the response.
+/// A request for the proposer: operations that go into one log entry, and the response channel.
 #[derive(Debug)]
 pub struct Submission {
     pub operations: Vec<Operation>,
@@ -41,7 +41,7 @@ struct ProposerTask {
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
     proposer: Proposer,
-    /// The requests that wait for their proposal.
+    /// Requests waiting to be proposed.
     queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
     replies: BTreeMap<RequestKey, oneshot::Sender<Result<Submitted, ApiError>>>,
     proposals: FuturesUnordered<Proposal>,
@@ -79,7 +79,7 @@ pub async fn run(
     task.step(ProposerEvent::Leading(term.is_some()));
     let mut stopping = pin!(shutdown.cancelled());
     loop {
-        // If an applied entry waits for its release, wake up when the next lease ends, because that may release it.
+        // If an applied entry is awaiting release, wake up when the next lease expires, because that may release it.
         let wake = match task.proposer.waits_for() {
             Some(_) => gate.next_change().map(|time| gate.instant(time)),
             None => None,
@@ -107,7 +107,7 @@ pub async fn run(
 }
 
 impl ProposerTask {
-    /// Gives a new request its key, stores its operations and its reply channel, and tells the proposer about it.
+    /// Assigns a key to a new request, stores its operations and reply channel, and notifies the proposer.
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
@@ -118,7 +118,7 @@ impl ProposerTask {
         self.step(ProposerEvent::Submit { request, operations, items });
     }
 
-    /// Tells the proposer how a proposal has ended: its entry was applied, or Raft returned an error.
+    /// Reports a proposal's result to the proposer: its entry was applied, or Raft returned an error.
     fn proposed(&mut self, proposal: ProposalKey, result: ProposalResult) {
         let event = match result {
             Ok((index, applied)) => {
@@ -133,7 +133,7 @@ impl ProposerTask {
         self.step(event);
     }
 
-    /// Passes an event to the proposer, and carries out the effects that it returns.
+    /// Passes an event to the proposer and executes the effects that it returns.
     fn step(&mut self, event: ProposerEvent) {
         for effect in self.proposer.step(event) {
             match effect {
@@ -157,8 +157,8 @@ impl ProposerTask {
         }
     }
 
-    /// Joins the operations of `requests` into one log entry with the current time, and hands it to Raft. The result
-    /// arrives later, through `self.proposals`.
+    /// Combines the operations of `requests` into one log entry with the current time, and submits it to Raft. The
+    /// result arrives later, through `self.proposals`.
     fn propose(&mut self, proposal: ProposalKey, requests: &[RequestKey]) {
         let mut operations = Vec::new();
         let mut contexts = Vec::with_capacity(requests.len());
@@ -197,8 +197,7 @@ impl ProposerTask {
         }));
     }
 
-    /// Sends `result` to the caller that waits for `request`, and forgets the request. Panics if it was completed
-    /// before.
+    /// Sends `result` to the caller waiting for `request`, and forgets the request. Panics if it was already completed.
     fn reply(&mut self, request: RequestKey, result: Result<Submitted, ApiError>) {
         // Sending fails if the caller has disconnected. That does not affect the log entry.
         let _ = self.replies.remove(&request).expect("each request is answered once").send(result);

@@ -24,17 +24,17 @@ use super::{
     log_store::SYNC_MARK_FILE,
 };
 
-/// The kind of directory that the marker file `BAZAAR` names. It keeps a replica from opening another server's data.
+/// The directory kind recorded in the `BAZAAR` marker file. It keeps a replica from opening another server's data.
 pub const DATA_KIND: &str = "order-replica";
-/// The version of the layout and the records of a data directory. The marker file and every backup state it.
+/// The data directory format version (layout and records). The marker file and every backup record it.
 pub const DATA_FORMAT: u32 = 10;
 
 /// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
-/// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete, verified
-/// and durable.
+/// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete,
+/// verified and durable.
 pub(crate) const REPLACEMENT_DIRECTORY: &str = "replacement";
 /// The file that marks the log as corrupt, and says why. While it exists, the replica does not use its log. Each
 /// `corrupt-N` directory has such a file too, with the reason for that repair.
@@ -42,8 +42,8 @@ pub(crate) const REASON_FILE: &str = "CORRUPT";
 /// The file that marks a replica whose orders differ from those of the others. While it exists, the replica uses
 /// neither its log nor its state.
 const DIVERGED_FILE: &str = "DIVERGED";
-/// A replica with this many `corrupt-N` directories waits for an operator. Otherwise a failing disk would cause repairs
-/// without end, and fill up with copies.
+/// A replica with this many `corrupt-N` directories waits for an operator. Otherwise a failing disk would cause endless
+/// repairs and fill up with copies.
 const REPAIRS_MAX: usize = 3;
 
 /// The halves of a data directory. A repair replaces the corrupt one and keeps the other (ADR 0014).
@@ -51,14 +51,14 @@ const REPAIRS_MAX: usize = 3;
 pub(crate) enum Part {
     /// The replica's log entries and its vote, and the identity under which it stored them.
     Log,
-    /// The applied orders and their checkpoints. They follow from committed entries, so another replica's copy can
+    /// The applied orders and their checkpoints. They derive from committed entries, so another replica's copy can
     /// replace them.
     State,
 }
 
 impl Part {
-    /// The files and directories in the data directory that make up this part. The event file belongs to neither part, nor
-    /// do files that an operator has added.
+    /// The files and directories in the data directory that make up this part. The event file belongs to neither part,
+    /// nor do files that an operator has added.
     pub(crate) fn files(self) -> &'static [&'static str] {
         match self {
             Self::Log => &[IDENTITY_FILE, LOG_DIRECTORY, SYNC_MARK_FILE],
@@ -80,14 +80,14 @@ pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
-/// Durably writes the file that marks `part` as unusable, so that the next start does not open that part.
+/// Durably writes the file that marks `part` as unusable, so thon the next start does not open that part.
 pub(crate) fn record_fault(data: &Path, part: Part, fault: &Fault) -> io::Result<()> {
     assert!(fault.is_untrusted(), "a full disk does not cost a replica its data");
     let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { part.reason_file() };
     write_durably(&data.join(name), fault.message.as_bytes())
 }
 
-/// Returns the fault that [`record_fault`] has stored for `part`, if there is one.
+/// Returns the fault that [`record_fault`] has stored for `part`, if any.
 pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
     for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (part.reason_file(), FaultKind::Corrupt)] {
         let file = data.join(name);

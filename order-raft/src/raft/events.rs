@@ -29,7 +29,7 @@ const EVENTS_MAX: usize = 1_000;
 const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The maximum number of events that may wait to be written to the file. Further events are kept only in memory.
 const UNWRITTEN_MAX: usize = 256;
-/// How long shutdown waits for the last events to be written.
+/// How long shutdown waits for pending events to be written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A callback that records an event, given the replica's current term. Code that takes it in place of [`Events`] can be
@@ -43,13 +43,13 @@ pub struct Events {
     ring: Mutex<VecDeque<RaftEvent>>,
     /// The queue to the thread that writes the file. `None` only during drop.
     writer: Option<SyncSender<RaftEvent>>,
-    /// Never carries a message. It disconnects when the writing thread has ended, which drop waits for.
+    /// Never carries a message. It disconnects when the writer thread exits, which drop waits for.
     written: Mutex<Receiver<()>>,
 }
 
 impl Events {
-    /// Reads the events of earlier starts from a replica's data directory, and appends new ones there. Skips a line that a
-    /// crash left incomplete.
+    /// Reads the events of earlier runs from a replica's data directory, and appends new ones there. Skips a line that
+    /// a crash left incomplete.
     pub fn open(data: &Path) -> Self {
         let path = data.join(FILE);
         let ring = read(&path).unwrap_or_else(|error| {
@@ -67,7 +67,7 @@ impl Events {
         Self { ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
     }
 
-    /// Records an event, and logs it.
+    /// Records an event and logs it.
     pub fn note(&self, term: u64, details: EventDetails) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let event = RaftEvent::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
@@ -75,7 +75,7 @@ impl Events {
         push(&mut self.ring.lock(), event.clone());
         let is_lost = self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err());
         if is_lost {
-            tracing::warn!("this event is missing from the event file: too many events are waiting for the disk");
+            tracing::warn!("event not written to the event file: the write queue is full");
         }
     }
 
@@ -86,7 +86,7 @@ impl Events {
 }
 
 impl Drop for Events {
-    /// Closes the queue, which ends the writing thread, and waits up to `LAST_TIMEOUT` for the last events to be
+    /// Closes the queue, which stops the writer thread, and waits up to `LAST_TIMEOUT` for the last events to be
     /// written.
     fn drop(&mut self) {
         self.writer = None;
@@ -95,7 +95,7 @@ impl Drop for Events {
     }
 }
 
-/// Adds an event to the list, and drops the oldest one if the list is full.
+/// Adds an event to the list and drops the oldest one if the list is full.
 fn push(ring: &mut VecDeque<RaftEvent>, event: RaftEvent) {
     if ring.len() == EVENTS_MAX {
         ring.pop_front();
@@ -103,7 +103,7 @@ fn push(ring: &mut VecDeque<RaftEvent>, event: RaftEvent) {
     ring.push_back(event);
 }
 
-/// Reads the newest events from the file, and skips lines that cannot be parsed. A missing file has no events.
+/// Reads the newest events from the file and skips lines that cannot be parsed. A missing file has no events.
 fn read(path: &Path) -> io::Result<VecDeque<RaftEvent>> {
     let mut ring = VecDeque::new();
     let file = match File::open(path) {
@@ -129,7 +129,7 @@ fn line(event: &RaftEvent) -> Vec<u8> {
 struct EventFile {
     path: PathBuf,
     newest: VecDeque<RaftEvent>,
-    /// The file and its number of lines; `None` if the next write must rewrite it: at first, and after a failed write.
+    /// The file and its line count; `None` if the next write must rewrite it: initially, and after a failed write.
     open: Option<(File, usize)>,
 }
 
@@ -159,17 +159,17 @@ impl EventFile {
         Ok(())
     }
 
-    /// Replaces the file with the newest events. Returns it open for appending, with its number of lines.
+    /// Replaces the file with the newest events. Returns it open for appending, with its line count.
     fn rewrite(&self) -> io::Result<(File, usize)> {
         write_durably(&self.path, &self.newest.iter().flat_map(line).collect::<Vec<u8>>())?;
         Ok((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()))
     }
 }
 
-/// Compares two consecutive statuses of a replica, and returns the events that have happened between them.
+/// Compares two consecutive statuses of a replica, and returns the events that occurred between them.
 pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetails> {
     let mut events = Vec::new();
-    // An election can be over between two statuses. Its winner was a candidate all the same.
+    // An election can complete between two statuses. Its winner was still a candidate first.
     if after.role == Role::Leader && before.term != after.term {
         events.extend([EventDetails::StoodForElection, EventDetails::Elected]);
     } else {
@@ -199,8 +199,7 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
         });
     }
     if after.role == Role::Candidate && before.term != after.term {
-        // The replica is still a candidate, but in a new term: its last election has failed, and it has started
-        // another.
+        // The replica is still a candidate, but in a new term: its last election failed and it started another.
         return Some(EventDetails::StoodForElection);
     }
     if before.leader != leader && after.role != Role::Leader {

@@ -12,7 +12,7 @@ use rocksdb::ErrorKind;
 /// The kind of a storage error. It decides whether the replica repairs itself, waits for an operator, or exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Files are corrupt, missing or an old copy. The replica needs a new copy of the data.
+    /// Files are corrupt, missing or stale. The replica needs a new copy of the data.
     Corrupt,
     /// The files are intact, but contradict those of the majority. An operator must decide.
     Diverged,
@@ -28,7 +28,7 @@ pub enum FaultKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Fault {
     pub kind: FaultKind,
-    /// What has failed, for operators.
+    /// What failed, for operators.
     pub message: String,
 }
 
@@ -48,8 +48,8 @@ impl Fault {
         Self::new(self.kind, format_args!("{action}: {}", self.message))
     }
 
-    /// Searches the chain of causes of `error` for a fault. If there is one, returns it with the messages of the outer
-    /// errors put before its own.
+    /// Searches the source chain of `error` for a fault. If there is one, returns it with the messages of the outer
+    /// errors prepended.
     pub fn within(error: &anyhow::Error) -> Option<Self> {
         let mut message = String::new();
         for cause in error.chain() {
@@ -63,14 +63,14 @@ impl Fault {
         None
     }
 
-    /// Whether this fault shows that the data is wrong, so that the replica must not use it again. A full disk, for
+    /// Whether this fault shows that the data is invalid, so that the replica must not use it again. A full disk, for
     /// example, leaves the data intact.
     pub fn is_untrusted(&self) -> bool {
         matches!(self.kind, FaultKind::Corrupt | FaultKind::Diverged)
     }
 
-    /// Whether this is only the echo of an earlier error. After a write fails, RocksDB refuses later calls with a
-    /// message that does not name the cause. The result is used only to report the more helpful of the two errors.
+    /// Whether this is only a consequence of an earlier error. After a write fails, RocksDB rejects later calls with a
+    /// message that omits the cause. The result is used only to report the more helpful of the two errors.
     pub(crate) fn is_secondary(&self) -> bool {
         self.kind == FaultKind::Io && self.message.contains("Seen error")
     }
@@ -115,7 +115,7 @@ impl From<io::Error> for Fault {
 }
 
 impl From<&DecodeError> for Fault {
-    /// A record of a version that this binary does not know is incompatible. Any other undecodable record is corrupt.
+    /// A record with an unsupported version is incompatible. Any other undecodable record is corrupt.
     fn from(error: &DecodeError) -> Self {
         let is_newer = matches!(error, DecodeError::Version { .. });
         Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Corrupt }, error)

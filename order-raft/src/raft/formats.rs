@@ -8,7 +8,7 @@
 //! [`HasFormat`] converts between a type and its format. There are two ways to use it:
 //!
 //! - A field of a record or a message gets the attribute `#[serde(with = "formats")]`.
-//! - A value that is encoded by itself, such as a reply, is wrapped in [`Plain`].
+//! - A value that is encoded standalone, such as a reply, is wrapped in [`Plain`].
 //!
 //! The encoding has no field names, so the order of the fields and variants below is part of the format. When openraft
 //! changes a type, change the conversion and leave the format as it is. `network/formats.rs` has the formats of Raft's
@@ -28,7 +28,7 @@ use super::types::{Entry, LogCommand, LogId, Member, RaftId, SnapshotMeta, Store
 
 /// A type that is converted to a plain type of our own whenever it is stored or sent.
 pub trait HasFormat: Sized {
-    /// The type that is encoded. It contains no type of openraft.
+    /// The type that is encoded. It contains no openraft types.
     type Format: Serialize + DeserializeOwned;
 
     fn to_format(&self) -> Self::Format;
@@ -77,7 +77,7 @@ impl<T: HasFormat> HasFormat for Option<T> {
     }
 }
 
-/// Names a log entry by the term of the leader that created it, and by its position in the log.
+/// Identifies a log entry by the term of the leader that created it, and by its position in the log.
 #[derive(Serialize, Deserialize)]
 pub struct LogIdFormat {
     term: u64,
@@ -170,7 +170,7 @@ pub struct EntryFormat {
 enum PayloadFormat {
     /// The empty entry with which a leader starts its term.
     Blank,
-    /// An encoded command of the shop. The format shares these bytes with the entry, so converting copies none of them.
+    /// An encoded shop command. The format shares these bytes with the entry, so conversion is zero-copy.
     Command(Bytes),
     Membership(MembershipFormat),
 }

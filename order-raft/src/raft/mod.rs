@@ -2,12 +2,12 @@
 //!
 //! The protocol itself is in openraft, and the [crate introduction](crate) explains it. Raft is safe only if a replica
 //! never forgets a vote that it has cast or an entry that it has acknowledged. This module keeps both on disk, and
-//! notices when the disk has lost them.
+//! detects when the disk has lost them.
 //!
 //! # The parts
 //!
-//! - [`types`] defines the ids and entries with which we use openraft.
-//! - [`log_store`] stores the entries and the vote. [`data_dir`] names all files of a replica.
+//! - [`types`] defines the ids and entries that we use with openraft.
+//! - [`log_store`] stores the entries and the vote. [`data_dir`] defines the file layout.
 //! - [`fault`] classifies storage errors. The kind decides whether the replica repairs itself or exits.
 //! - [`status`] is a summary of Raft's state, and decides whether this replica may accept a request.
 //! - [`events`] and [`problems`] record for operators what has happened, and what is wrong now.
@@ -25,17 +25,17 @@
 //!    (`log_store/sync_mark.rs`).
 //! 4. The flusher tells Raft that the entry is stored, and Raft acknowledges it to the leader.
 //!
-//! Now the process crashes, and at the next start the log ends with entry 41. If the mark says 41, then entry 42 was
+//! Now the process crashes, and on the next start the log ends with entry 41. If the mark says 41, then entry 42 was
 //! never acknowledged, and the replica continues. If the mark says 42, the disk has lost an entry on which the leader
 //! may have relied. The log then refuses to open, and [`crate::startup`] starts a repair. The mark itself is synced ten
-//! times a second, so after a power failure it may lack the newest entries.
+//! times a second, so after a power failure it may miss the newest entries.
 //!
 //! # Invariants
 //!
 //! - The log has no gaps, and starts right after the last purged entry.
 //! - A vote or an entry is acknowledged only after its fsync.
 //! - The sync mark is never ahead of an intact log. It is raised after a sync, and lowered before a truncation.
-//! - A failed write or fsync is never retried, because nobody knows what is on the disk afterwards.
+//! - A failed write or fsync is never retried, because the disk contents are unknown afterwards.
 //!
 //! Start with [`status::ReplicaStatus::admit`], and then read `append` and `open` in `log_store/mod.rs`.
 

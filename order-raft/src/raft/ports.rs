@@ -1,8 +1,9 @@
 //! Lets an operator change the ports of a replica in the configuration.
 //!
-//! The log stores the addresses with which each member joined. If the configuration has another port on the same host
-//! when this replica starts, that port is used. Another host means another machine, which requires replacing the
-//! replica. A wrong port cannot harm the log, because a link opens only to the intended Raft id of the same cluster.
+//! The log stores the addresses with which each member joined. If the configuration has a different port on the same
+//! host when this replica starts, that port is used. A different host means a different machine, which requires
+//! replacing the replica. A wrong port cannot harm the log, because a link opens only to the intended Raft id of the
+//! same cluster.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 

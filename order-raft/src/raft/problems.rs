@@ -28,12 +28,12 @@ impl<K: Ord> Problems<K> {
         true
     }
 
-    /// Records that the problem for `key` is over.
+    /// Records that the problem for `key` is resolved.
     pub fn end(&self, key: &K) {
         self.0.lock().remove(key);
     }
 
-    /// The current problem for `key`, if there is one.
+    /// The current problem for `key`, if any.
     pub fn get(&self, key: &K) -> Option<String> {
         self.0.lock().get(key).cloned()
     }

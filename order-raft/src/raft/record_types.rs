@@ -1,7 +1,7 @@
 //! Detects a kind of file corruption that would make RocksDB hang when it opens a database.
 //!
 //! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled
-//! log, RocksDB 11.8 rereads its header forever, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
+//! log, RocksDB 11.8 rereads its header forever, before it verifies the checksum (`log::Reader::ReadPhysicalRecord`).
 //! The replica would hang at each start, without a message or a repair. We never recycle logs.
 
 use std::{
@@ -19,8 +19,8 @@ const BLOCK_BYTES: u64 = 32 * 1024;
 /// The size of a record's header: four bytes of checksum, two of length, and one for the type.
 const HEADER_BYTES: usize = 7;
 
-/// Fails if a file of the database in `directory` has a record that would make RocksDB hang. Call this before opening the
-/// database. All other corruption, and unreadable files, are left for RocksDB to report. Blocks.
+/// Fails if a file of the database in `directory` has a record that would make RocksDB hang. Call this before opening
+/// the database. All other corruption, and unreadable files, are left for RocksDB to report. Blocks.
 pub(crate) fn check(directory: &Path) -> Result<(), Fault> {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -41,7 +41,7 @@ fn has_recycled_type(file: File) -> bool {
         let mut rest = &block[..];
         while let Some(&[_, _, _, _, low, high, record_type]) = rest.get(..HEADER_BYTES) {
             // The numbers are RocksDB's record types for recycled logs. Such a type matters only if all earlier records
-            // of the block are intact, because RocksDB skips the rest of a block after a wrong checksum.
+            // of the block are intact, because RocksDB skips the rest of a block after a checksum mismatch.
             if matches!(record_type, 5..=8 | 11 | 131) && records.iter().copied().all(is_intact) {
                 return true;
             }
@@ -55,8 +55,8 @@ fn has_recycled_type(file: File) -> bool {
     false
 }
 
-/// Whether a record, given with its header, has the right checksum. That is a CRC-32C of the type and the content,
-/// masked as in RocksDB's `crc32c::Mask`.
+/// Whether a record, given with its header, has a valid checksum. That is a CRC-32C of the type and the content, masked
+/// as in RocksDB's `crc32c::Mask`.
 fn is_intact(record: &[u8]) -> bool {
     let checksum = Crc::<u32>::new(&CRC_32_ISCSI).checksum(&record[HEADER_BYTES - 1..]);
     record.starts_with(&checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes())

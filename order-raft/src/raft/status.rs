@@ -17,11 +17,12 @@ use crate::raft::{
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicaStatus {
     pub role: Role,
-    /// The leader that this replica knows; itself if it leads.
+    /// The known leader, which is this replica if it leads.
     pub leader: Option<ReplicaId>,
     pub term: u64,
-    /// Whether this replica leads and has applied an entry of its own term. Only then is it sure to have applied every
-    /// trade that an earlier leader acknowledged. Until then it takes no requests and grants no leases (lease rule R1).
+    /// Whether this replica leads and has applied an entry of its own term. Only then is it guaranteed to have applied
+    /// every trade that an earlier leader acknowledged. Until then it accepts no requests and grants no leases (lease
+    /// rule R1).
     pub own_term_applied: bool,
     /// On a leader, the time at which it sent the newest message that a quorum acknowledged.
     pub quorum_ack: Option<Instant>,
@@ -74,10 +75,10 @@ impl ReplicaStatus {
         let refuse = |kind, text: String| {
             Err(ApiError::new(kind, text).with_outcome(CommitStatus::NotApplied).with_leader(self.leader))
         };
-        // After the role, two more things are checked below. First, a quorum must have responded recently. A leader
-        // that is cut off keeps its role, and a trade that it appended would have an unknown outcome; a rejected trade
-        // can go to the new leader at once (Raft dissertation, section 6.2). Second, the leader must have applied an
-        // entry of its own term, or it may not show all acknowledged trades yet.
+        // After the role, two more things are checked below. First, a quorum must have responded recently. A
+        // partitioned leader keeps its role, and a trade that it appended would have an unknown outcome; a rejected
+        // trade can go to the new leader immediately (Raft dissertation, section 6.2). Second, the leader must have
+        // applied an entry of its own term, or it may not show all acknowledged trades yet.
         if self.role != Role::Leader {
             return match self.leader {
                 Some(leader) => {

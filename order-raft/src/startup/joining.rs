@@ -44,7 +44,7 @@ struct Waiting {
     identity: Mutex<Identity>,
     data: PathBuf,
     claims: ClusterClaims,
-    /// Is cancelled when the replica has joined a cluster, or at shutdown. Either one ends the wait.
+    /// Cancelled when the replica joins a cluster, or at shutdown. Either one ends the wait.
     joined: CancellationToken,
 }
 
@@ -111,14 +111,14 @@ fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
     TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
 }
 
-/// Handles `GET /health` while the replica waits to join. The response names the cluster that the catalog or a frontend
-/// expects at this address, if any.
+/// Handles `GET /health` while the replica waits to join. The response identifies the cluster that the catalog or a
+/// frontend expects at this address, if any.
 async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     let id = waiting.identity.lock().replica_id;
     JsonResponse(Data { data: Health { expected_cluster_id: waiting.claims.expected(), ..empty_health(id) } })
 }
 
-/// Refuses a link, because this replica is in no cluster yet, but notes which cluster the caller expects.
+/// Rejects a link, because this replica is not in a cluster yet, but records which cluster the caller expects.
 async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
     waiting.claims.note(&request, waiting.identity.lock().replica_id);
     ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED)
@@ -139,14 +139,14 @@ async fn not_joined() -> ApiFailure {
     ApiFailure::new(ErrorKind::NoLeader, NOT_JOINED)
 }
 
-/// Handles `POST /admin/join`, with which a leader takes this replica into its cluster.
+/// Handles `POST /admin/join`, which a leader calls to add this replica to its cluster.
 async fn join(
     State(waiting): Shared,
     Json(request): Json<JoinRequest, BOOTSTRAP_BODY_BYTES_MAX>,
 ) -> std::result::Result<JsonResponse<JoinReply>, ApiFailure> {
     let mut identity = waiting.identity.lock();
     // The first cluster that asks gets this replica. That is stored before the response, because the leader then adds
-    // this incarnation and expects it to run Raft, also after a restart.
+    // this incarnation and expects it to run Raft, even after a restart.
     if identity.cluster_id.is_none() {
         identity
             .join(&waiting.data, request.cluster_id.clone())
@@ -157,13 +157,13 @@ async fn join(
     join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_deref(), &request)
 }
 
-/// Handles `GET /admin/bootstrap`: tells `bazaar init` how far this replica has come in a bootstrap.
+/// Handles `GET /admin/bootstrap`: reports this replica's bootstrap progress to `bazaar init`.
 async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapView>> {
     let identity = waiting.identity.lock();
     JsonResponse(Data { data: bootstrap::view(&identity, &waiting.claims) })
 }
 
-/// Handles `POST /admin/bootstrap`: carries out one step of `bazaar init`, and returns this replica's progress.
+/// Handles `POST /admin/bootstrap`: executes one step of `bazaar init`, and returns this replica's progress.
 async fn bootstrap_step(
     State(waiting): Shared,
     requester: Requester,

@@ -10,7 +10,7 @@
 //!    it becomes a member of a cluster.
 //! 2. It opens the log. If that is corrupt, `repair.rs` waits until a leader confirms that a quorum works without this
 //!    replica. Then it sets the log aside, and the replica rejoins under a new Raft id.
-//! 3. It opens the state. If that is corrupt, `repair.rs` fetches the state of another replica.
+//! 3. It opens the state. If that is corrupt, `repair.rs` fetches another replica's state.
 //! 4. It makes the log continue where the state ends, starts Raft, and serves requests.
 //!
 //! While the replica waits in one of the first three steps, its listeners respond with what it is waiting for.
@@ -24,7 +24,8 @@
 //! # Invariants
 //!
 //! - A replica that has lost a part of its log never votes under the same Raft id again.
-//! - Only corruption starts a repair. A full disk or a wrong option ends the process, and leaves the files in place.
+//! - Only corruption starts a repair. A full disk or an invalid option terminates the process and leaves the files in
+//!   place.
 //! - A repair keeps the corrupt files, and resumes after a crash.
 //! - A replica whose orders differ from those of the majority waits for an operator, because it may have the only copy
 //!   of some orders.

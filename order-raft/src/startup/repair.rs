@@ -12,7 +12,7 @@
 //!   form that quorum.
 //!
 //! A replica whose orders differ from those of the others replaces nothing. It may have orders that the others lost, so
-//! an operator must look at it.
+//! an operator must inspect it.
 
 use std::{
     fs::{self, File},
@@ -68,12 +68,12 @@ use crate::{
 /// Exit code after a disk failure.
 const DISK_FAILED: i32 = 70;
 
-/// Ends a replica whose storage failed while it ran. Any thread may use it.
+/// Stops a replica whose storage failed at runtime. Any thread may use it.
 pub(crate) struct Stopper {
     data: PathBuf,
     shutdown: CancellationToken,
     state: OnceLock<Weak<ReplicatedState>>,
-    /// Held from the first fault until the process ends. Several threads can run into the same corruption.
+    /// Held from the first fault until the process exits. Several threads can hit the same corruption.
     stopping: Mutex<()>,
 }
 
@@ -90,7 +90,7 @@ impl Stopper {
 
     /// Stops the replica because of a fault in `part`. After corruption, it records the fault and re-executes the
     /// binary in this process, which then starts the repair. A restart is the surest way to close all files and
-    /// connections at once. After other failures, such as a full disk, the process exits.
+    /// connections in one step. After other failures, such as a full disk, the process exits.
     pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
         let _first = self.stopping.lock();
         if fault.is_untrusted() {
@@ -104,12 +104,12 @@ impl Stopper {
                 tracing::warn!(%error, "cannot save the newest orders; only the log has them");
             }
             if is_recorded && self.shutdown.is_cancelled() {
-                // The operator has asked for this exit, and nothing is left to do for them. So it is no failure.
-                exit_now(&anyhow!("stopping with corrupt data; the repair begins at the next start: {fault}"), 0);
+                // The operator requested this exit and has nothing left to do, so it is not a failure.
+                exit_now(&anyhow!("stopping with corrupt data; the repair will run on the next start: {fault}"), 0);
             }
             if is_recorded {
                 let error = restart_now();
-                tracing::error!(%error, "cannot restart; the repair begins at the next start");
+                tracing::error!(%error, "cannot restart; the repair will run on the next start");
             }
         }
         exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
@@ -120,7 +120,7 @@ impl Stopper {
     pub(crate) fn stop_if_corrupt(&self, state: &ReplicatedState) {
         match state.fault().filter(Fault::is_untrusted) {
             Some(fault) => self.stop(Part::State, &fault),
-            // A thread in `stop` holds this lock until the process ends, so taking it waits for that thread.
+            // A thread in `stop` holds this lock until the process exits, so taking it waits for that thread.
             None => drop(self.stopping.lock()),
         }
     }
@@ -144,7 +144,8 @@ impl Corrupt<'_> {
     /// is set aside too, and `state` becomes `None`.
     pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<ReplicatedState>>) -> Result<()> {
         let Self { id, data, .. } = *self;
-        // An interrupted repair may already have moved the files that name the cluster, so look in its directory first.
+        // An interrupted repair may already have moved the files that identify the cluster, so look in its directory
+        // first.
         let own_cluster =
             free_copy_directory(data).ok().and_then(|directory| cluster_of(&directory)).or_else(|| cluster_of(data));
         let source =
@@ -164,8 +165,8 @@ impl Corrupt<'_> {
         self.repeat(fault, source, attempt).await
     }
 
-    /// Repairs a corrupt state. Fetches the state of another replica, or else rebuilds one from this replica's own
-    /// files, and sets the corrupt one aside. The new state includes every entry that `log` has purged.
+    /// Repairs a corrupt state. Fetches another replica's state, or else rebuilds one from this replica's own files,
+    /// and sets the corrupt one aside. The new state includes every entry that `log` has purged.
     pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogBounds) -> Result<()> {
         let Self { id, data, .. } = *self;
         let caller = self.tls.caller();
@@ -188,8 +189,8 @@ impl Corrupt<'_> {
         self.repeat(fault, None, attempt).await
     }
 
-    /// Repeats `attempt` until it succeeds or the replica shuts down. Meanwhile all listeners report `fault` and the
-    /// last obstacle, and other replicas can fetch the state `offered`.
+    /// Retries `attempt` until it succeeds or the replica shuts down. Meanwhile all listeners report `fault` and the
+    /// last error, and other replicas can fetch the state `offered`.
     async fn repeat(
         &self,
         fault: &Fault,
@@ -227,8 +228,7 @@ impl Corrupt<'_> {
                 if before != text {
                     tracing::warn!("{obstacle:#}");
                 }
-                // Pause for longer after a long attempt, because it may have made other replicas read their whole
-                // state.
+                // Back off longer after a long attempt, because it may have made other replicas read their whole state.
                 tokio::time::sleep(ASK_EVERY + started.elapsed()).await;
             }
         };
@@ -263,11 +263,11 @@ fn cluster_of(data: &Path) -> Option<String> {
     }
 }
 
-/// Moves the files of `parts` from the data directory into `directory`, and calls `replace` to create their successors.
-/// It is a subdirectory because the data directory is often a mount point and cannot be renamed.
+/// Moves the files of `parts` from the data directory into `directory`, and calls `replace` to create their
+/// replacements. It is a subdirectory because the data directory is often a mount point and cannot be renamed.
 ///
-/// The first part is the corrupt one. The file with the reason is written first and moved last. So after a crash in
-/// between, that part still counts as corrupt, and the repair continues with the same directory.
+/// The first part is the corrupt one. The reason file is written first and moved last. So after a crash in between,
+/// that part still counts as corrupt, and the repair continues with the same directory.
 fn set_aside(
     data: &Path,
     directory: &Path,
@@ -288,7 +288,7 @@ fn set_aside(
             let Ok(found) = from.symlink_metadata() else { continue };
             match (to.exists(), found.is_dir()) {
                 (false, _) => fs::rename(from, to)?,
-                // The old file is in `directory` already. So an interrupted repair has created `from` as its successor,
+                // The old file is in `directory` already. So an interrupted repair created `from` as its replacement,
                 // which Raft has never used. Delete it.
                 (true, true) => fs::remove_dir_all(from)?,
                 (true, false) => fs::remove_file(from)?,

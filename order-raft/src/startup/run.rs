@@ -72,7 +72,7 @@ pub async fn run(
     let state = Arc::clone(&stores.state);
     stopper.protect(&state);
     let stop_if_corrupt = |_: &anyhow::Error| stopper.stop_if_corrupt(&state);
-    // Stop the listeners first and the work behind them last, so that open requests get their responses.
+    // Stop the listeners first and the work behind them last, so that in-flight requests get their responses.
     let listen = CancellationToken::new();
     let work = CancellationToken::new();
     let log = stores.log.clone();
@@ -123,13 +123,13 @@ pub async fn run(
 /// holds nothing that the replica must remember.
 fn lock_directory(data: &Path) -> Result<DataDir> {
     if has_lost_marker(data) {
-        tracing::warn!("the file BAZAAR in {} is corrupt or missing; writing it again", data.display());
+        tracing::warn!("the file BAZAAR in {} is corrupt or missing; recreating it", data.display());
         DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
     }
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
 }
 
-/// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` at a shutdown.
+/// Opens both parts of the data directory, and repairs those thonre corrupt. Returns `None` at a shutdown.
 async fn open_stores(
     corrupt: &Corrupt<'_>,
     auth: &Auth,
@@ -138,7 +138,7 @@ async fn open_stores(
 ) -> Result<Option<Stores>> {
     let Corrupt { data, shutdown, .. } = *corrupt;
     if recorded_fault(data, Part::State)?.is_none() {
-        // The state needs no repair, so a leftover replacement is useless. It may even be what has filled the disk.
+        // The state needs no repair, so a leftover replacement is useless. It may even be what filled the disk.
         replacement::discard(data).await?;
     }
     // If the log is corrupt, the state is opened early, so that other replicas can fetch it during the repair.
@@ -171,11 +171,11 @@ async fn open_stores(
     }
 }
 
-/// Runs `open` for one part of the data directory, and sorts its errors. `Ok(Err(fault))` means that the part is
-/// corrupt or has diverged. `Err` is any other error, such as a full disk or a wrong option, which leaves the data
+/// Runs `open` for one part of the data directory, and classifies its errors. `Ok(Err(fault))` means that the part is
+/// corrupt or has diverged. `Err` is any other error, such as a full disk or an invalid option, which leaves the data
 /// intact.
 async fn unless_corrupt<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
-    // An earlier run found corruption. The checks at the start might not find it again.
+    // An earlier run found corruption. The startup checks might not find it again.
     if let Some(fault) = recorded_fault(data, part)? {
         return Ok(Err(fault));
     }
@@ -208,7 +208,7 @@ async fn open_log(
 }
 
 /// Opens the state, unless the caller has `opened` it already, and makes the log continue where the state ends. The two
-/// may not fit at first, because a repair replaces only one of them.
+/// may not line up at first, because a repair replaces only one of them.
 async fn open_state(
     &Corrupt { data, config, .. }: &Corrupt<'_>,
     opened: Option<Arc<ReplicatedState>>,
@@ -219,7 +219,7 @@ async fn open_state(
     check_state_reaches_log(&state, log, data)?;
     let position = state.summary().position;
     if is_successor_in(&position, identity.raft_id(), config, log) {
-        // Stop here for a repair. The periodic comparison with the other replicas would not notice the old copy,
+        // Stop here for a repair. The periodic comparison with the other replicas would not detect the stale copy,
         // because it looks for this replica among the members in the state.
         log.fail(Fault::corrupt("its data directory is an old copy, from before it was replaced"));
     }
@@ -238,8 +238,8 @@ async fn open_state(
     Ok(state)
 }
 
-/// Whether this replica has been replaced, according to a state that is newer than its log. That is so if the state's
-/// membership lacks `id`, but has another incarnation with the same number and address.
+/// Whether this replica has been replaced, according to a state that is newer than its log. That is the case if the
+/// state's membership does not include `id`, but has another incarnation with the same number and address.
 fn is_successor_in(state: &LastApplied, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
     let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());

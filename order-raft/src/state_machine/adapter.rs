@@ -25,12 +25,12 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// Applying entries blocks the replica's thread, so after this much work it yields to other tasks. The limit is a time
-/// and not a size, because an entry of a few bytes can confirm thousands of basket lines.
+/// Applying entries blocks the replica's thread, so after this much work it yields to other tasks. The limit is
+/// time-based rather than size-based, because an entry of a few bytes can confirm thousands of basket lines.
 const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
-/// The maximum number of entries that are taken from openraft's stream at once.
+/// The maximum number of entries that are taken from openraft's stream per batch.
 pub(super) const APPLY_ENTRIES_MAX: usize = 32;
-/// Pause after the first failed attempt to create a snapshot. Each further pause is twice as long.
+/// The initial backoff after snapshot creation fails. It doubles with each retry.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -69,8 +69,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.last_applied, position.membership))
     }
 
-    /// Applies committed entries in order. An entry that this replica has proposed as the leader comes with a
-    /// responder, which gets the decisions.
+    /// Applies committed entries in order. An entry that this replica proposed as leader comes with a responder, which
+    /// gets the decisions.
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
@@ -108,7 +108,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.clone()
     }
 
-    /// Replaces the state by a snapshot from the leader, and creates a checkpoint of the new state. Any failure stops
+    /// Replaces the state with a snapshot from the leader, and creates a checkpoint of the new state. Any failure stops
     /// the replica.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotDir) -> Result<(), io::Error> {
         let state = Arc::clone(&self.state);
@@ -148,7 +148,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                 Err(fault) => {
                     let message = fault.message.clone();
                     if fault.is_untrusted() {
-                        // A file of the state is missing or unreadable. No retry brings it back.
+                        // A state file is missing or unreadable, so retrying cannot help.
                         self.state.note_old_corruption(fault);
                     }
                     let is_new = self.state.snapshot_problem.note((), &message);

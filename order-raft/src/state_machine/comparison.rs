@@ -18,7 +18,7 @@ pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Op
     if own_id < other_id {
         return Ok(None);
     }
-    // The other replica's orders must be exactly those that this one made from the same entries: the same, and no
+    // The other replica's orders must be exactly those that this one created from the same entries: the same, and no
     // fewer.
     let has_same = db.digest_at(other.totals.orders)? == Some(other.totals.digest);
     let next = db.order(other.totals.orders.saturating_add(1))?;

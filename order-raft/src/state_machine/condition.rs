@@ -1,5 +1,5 @@
-//! Whether this replica is fit for work: its free disk space, corruption in its old data, its plans to leave for a
-//! repair, and whether it keeps up with the leader. Raft knows none of this.
+//! This replica's local health: its free disk space, corruption in its old data, its plans to leave for a repair, and
+//! whether it keeps up with the leader. Raft knows none of this.
 
 use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
@@ -14,22 +14,22 @@ use crate::{
     state_machine::ReplicatedState,
 };
 
-/// A replica that needs longer than this to store or apply an entry, or to respond, does not count as working. A busy
-/// machine is late by far less, and an operator sees the problem within five seconds.
+/// A replica that takes longer than this to store or apply an entry, or to respond, does not count as healthy. Delays
+/// on a busy machine are far shorter, and an operator sees the problem within five seconds.
 pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 
-/// The condition of this replica. The node reports it in its health, and the peer server tells it to the other
+/// The condition of this replica. The node reports it in its health, and the peer server sends it to the other
 /// replicas.
 #[derive(Debug)]
 pub struct Condition {
     pub(crate) state: Arc<ReplicatedState>,
-    /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
+    /// This replica is checking whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
     /// Corruption in log entries that Raft has not needed so far.
     pub(crate) old_log_corruption: OnceLock<Fault>,
-    /// Why the repair of [`Self::corruption`] has not begun.
+    /// Why the repair of [`Self::corruption`] has not started.
     pub(crate) repair_obstacle: Problems<()>,
-    /// Whether the disk of the data directory has enough free space.
+    /// Whether the data disk has enough free space.
     pub(crate) room: Mutex<Room>,
     /// Held while a snapshot is installed, until the event for it is recorded.
     pub(crate) installing: tokio::sync::Mutex<()>,
@@ -49,19 +49,20 @@ impl Condition {
         }
     }
 
-    /// Returns known corruption that has not stopped the replica, with the part that it is in; `None` if there is none. If
-    /// both parts are corrupt, returns the state's corruption, because the replica keeps its vote during that repair.
+    /// Returns known corruption that has not stopped the replica, with the part that it is in; `None` if there is none.
+    /// If both parts are corrupt, returns the state's corruption, because the replica keeps its vote during that
+    /// repair.
     pub(crate) fn corruption(&self) -> Option<(Part, Fault)> {
         let of_state = self.state.old_corruption().map(|fault| (Part::State, fault));
         of_state.or_else(|| Some((Part::Log, self.old_log_corruption.get()?.clone())))
     }
 
-    /// Whether the disk of the data directory is short of free space.
+    /// Whether the data disk is low on space.
     pub(crate) fn is_full(&self) -> bool {
         *self.room.lock() != Room::Enough
     }
 
-    /// Locks the measurement of this follower's lag, and first updates it with the index that is applied by now.
+    /// Locks this follower's lag tracker and updates it with the current applied index.
     fn progress(&self) -> MutexGuard<'_, Lag> {
         let mut progress = self.progress.lock();
         progress.applied(self.state.applied_index());
@@ -85,7 +86,7 @@ impl Condition {
     }
 }
 
-/// Measures how far a follower is behind, in time.
+/// Measures a follower's replication lag as a duration.
 #[derive(Debug, Default)]
 struct Lag {
     /// A commit index that is not applied yet, and when the leader reported it.
@@ -95,14 +96,14 @@ struct Lag {
 }
 
 impl Lag {
-    /// Records that the leader has reported the commit index `committed` at the time `now`.
+    /// Records that the leader reported the commit index `committed` at the time `now`.
     fn heard(&mut self, committed: u64, now: Instant) {
-        // If an earlier commit index is still awaited, keep that one. Under load, a follower has never applied the
+        // If an earlier commit index is still pending, keep that one. Under load, a follower has never applied the
         // newest index, so waiting for the newest would never end.
         self.awaited.get_or_insert((committed, now));
     }
 
-    /// Records that the log is applied up to the index `applied`. If that reaches the awaited commit index, the
+    /// Records that the log is applied up to the index `applied`. If that reaches the pending commit index, the
     /// follower has everything that was committed when the leader reported that index.
     fn applied(&mut self, applied: u64) {
         if let Some((_, heard)) = self.awaited.take_if(|(index, _)| *index <= applied) {

@@ -24,7 +24,7 @@ use crate::raft::fault::Fault;
 
 type Events<'a> = Box<dyn Iterator<Item = Result<Event, Fault>> + 'a>;
 
-/// Returns one page of the events that match `query`. `end` is the end of the feed when the read began; later events
+/// Returns one page of the events that match `query`. `end` is the end of the feed when the read started; later events
 /// are ignored.
 pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progress) -> Result<FoundEvents, Fault> {
     let mut after = query.after.min(end.events);
@@ -75,7 +75,7 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
     Ok(found)
 }
 
-/// Merges two streams that are sorted by event number into one. An error in either stream is passed on at once.
+/// Merges two streams that are sorted by event number into one. An error in either stream is propagated immediately.
 fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<Event, Fault>> + 'a {
     let mut one = one.peekable();
     let mut other = other.peekable();
@@ -117,9 +117,9 @@ fn event(db: &StateDb, number: u64) -> Result<Event, Fault> {
 /// Finds where a search for events since `time` starts. Returns the number of the event just before the first one that
 /// is at least that recent, or `end` if all events are older.
 fn last_before(db: &StateDb, time: Timestamp, end: u64) -> Result<u64, Fault> {
-    // Event times usually rise, but they can fall, for example at a failover. An event with the latest time so far that
-    // is followed by an older one is stored as a peak. Up to the first peak at or after `time`, all events that are too
-    // old come before all others, so a binary search works there.
+    // Event times usually increase, but they can go backwards, for example at a failover. An event with the latest time
+    // so far that is followed by an older one is stored as a peak. Up to the first peak at or after `time`, all events
+    // that are too old come before all others, so a binary search works there.
     let from = rows::numbered(TIME_PEAK, time.millis());
     let peak = db.rows::<u64>(&[TIME_PEAK], IteratorMode::From(&from, Direction::Forward)).next().transpose()?;
     let mut low = 0;

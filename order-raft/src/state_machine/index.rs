@@ -34,11 +34,11 @@ const BY_ACCOUNT: u8 = b'a';
 pub(super) const STEP_ORDERS_MAX: usize = 32_768;
 /// The maximum number of order or event numbers that one index row lists.
 pub(super) const ROW_ORDERS_MAX: usize = 1_024;
-/// A query first brings the index up to date. If the index lacks more events than this, the query does without it or
-/// gives up.
+/// A query first brings the index up to date. If the index is more than this many events behind, the query bypasses it
+/// or fails.
 pub(super) const LAG_ORDERS_MAX: u64 = 262_144;
 /// The maximum number of orders that one query examines. A query for an account and a stock reads the account's orders
-/// and skips those of other stocks, so without a limit it could run for long.
+/// and skips those of other stocks, so without a limit it could run for a long time.
 pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
 
 type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
@@ -53,11 +53,11 @@ pub(super) enum Listed {
 /// Maintains and searches the index by stock and by account. Its rows are in the state database. All methods block.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// Held during a step, because two steps at the same time would list the same orders twice.
+    /// Held during a step, because concurrent steps would list the same orders twice.
     stepping: Mutex<()>,
 }
 
-/// Some orders, and the cursor of the next page if there is one.
+/// A page of orders, and the cursor of the next page if there is one.
 type OrderPage = (Vec<Order>, Option<u64>);
 
 impl Index {
@@ -173,8 +173,8 @@ pub(super) fn progress(db: &StateDb) -> Result<Progress, Fault> {
     Ok(db.row(PROGRESS_KEY)?.unwrap_or_default())
 }
 
-/// The key prefix of the index rows for a query; `None` if the query names neither an account nor a stock. If it names
-/// both, the account is used, because it usually has fewer orders.
+/// The key prefix of the index rows for a query; `None` if the query specifies neither an account nor a stock. If it
+/// specifies both, the account is used, because it usually has fewer orders.
 pub(super) fn prefix_of(what: Listed, account: &AccountFilter, name: Option<StockName>) -> Option<Vec<u8>> {
     match account {
         AccountFilter::Account(_) | AccountFilter::NoAccount => {
@@ -189,8 +189,8 @@ fn account_name(account: Option<&AccountId>) -> &[u8] {
     account.map_or("", AccountId::as_str).as_bytes()
 }
 
-/// The bytes with which the keys of all index rows for one stock or account begin. `by` is `BY_STOCK` or `BY_ACCOUNT`,
-/// and `name` is the name of that stock or account.
+/// The key prefix of all index rows for one stock or account. `by` is `BY_STOCK` or `BY_ACCOUNT`, and `name` is the
+/// name of that stock or account.
 fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     write_prefix(&mut prefix, what, by, name);
@@ -203,13 +203,13 @@ fn write_prefix(prefix: &mut Vec<u8>, what: Listed, by: u8, name: &[u8]) {
     prefix.clear();
     prefix.extend_from_slice(&[INDEX, what as u8, by]);
     prefix.extend_from_slice(name);
-    // The zero byte ends the name, so that the prefix of "Mug" does not also match the rows of "Mugs".
+    // The zero byte terminates the name, so that the prefix of "Mug" does not also match the rows of "Mugs".
     prefix.push(0);
 }
 
 /// Builds the database key of an index row. Such a row lists order or event numbers of the one stock or account that
-/// `prefix` names, and `last_number` is the highest of them. The number is big-endian, so that RocksDB sorts the rows
-/// by it. A seek to any number then finds the first row that can list that number.
+/// `prefix` identifies, and `last_number` is the highest of them. The number is big-endian, so that RocksDB sorts the
+/// rows by it. A seek to any number then finds the first row that can list that number.
 fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
     [prefix, &last_number.to_be_bytes()].concat()
 }
@@ -236,7 +236,7 @@ pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, dire
     }
 }
 
-/// Iterates over the events that are not orders, beginning at the event number `from`, in the given direction.
+/// Iterates over the events that are not orders, starting at the event number `from`, in the given direction.
 pub(super) fn others(
     db: &StateDb,
     from: u64,

@@ -3,7 +3,7 @@
 //! Every `Subject`, such as the held quantity of a stock, has a stored value, and a value that other rows imply. The
 //! two must be equal. Keeping both for millions of accounts would take too much memory. So a first pass hashes each
 //! subject to one of a fixed number of buckets, and adds the difference of its values, times a random factor, to that
-//! bucket. Only if a bucket is not zero does a second pass collect its subjects to name the wrong ones. Both passes
+//! bucket. Only if a bucket is not zero does a second pass collect its subjects to identify the mismatches. Both passes
 //! read one snapshot of the database, while apply continues.
 
 use std::{
@@ -36,7 +36,7 @@ const HOLDS: &str = "held = sum of the open holds";
 const RETURNS: &str = "returns are within their order, at its price";
 const POSITIONS: &str = "positions match orders and holds";
 
-/// The first pass has 2 to the power of this many buckets for each invariant.
+/// The base-2 logarithm of the number of buckets per invariant in the first pass.
 const BUCKET_BITS: u32 = 14;
 /// For each invariant, the second pass examines at most this many of the buckets that show a difference.
 pub(super) const SEARCHED_BUCKETS_MAX: usize = 10;
@@ -94,8 +94,8 @@ pub fn verify(db: &StateDb) -> Result<Vec<Finding>, Fault> {
         // zero, even when the product wraps.
         *sum = sum.wrapping_add((hash | 1).wrapping_mul((stored - implied) as u64));
     })?;
-    // A bucket whose sum is not zero has a wrong subject. The second pass adds up the stored and the implied value of
-    // each subject in such buckets.
+    // A bucket with a non-zero sum contains an inconsistent subject. The second pass adds up the stored and the implied
+    // value of each subject in such buckets.
     let wrong = sums.values().flat_map(|sums| (0..sums.len()).filter(|at| sums[*at] != 0).take(SEARCHED_BUCKETS_MAX));
     let wrong: BTreeSet<usize> = wrong.collect();
     let mut values: BTreeMap<Subject, (i128, i128)> = BTreeMap::new();
@@ -116,7 +116,7 @@ pub fn verify(db: &StateDb) -> Result<Vec<Finding>, Fault> {
     Ok(findings.into())
 }
 
-/// Reads all rows that the invariants concern, from one snapshot of the database.
+/// Reads all rows that the invariants cover, from one snapshot of the database.
 struct Pass<'a> {
     db: &'a StateDb,
     snapshot: Snapshot<'a>,
@@ -124,7 +124,7 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Reads all rows once. For each subject that a row concerns, calls `add(subject, stored, implied)` with the row's
+    /// Reads all rows once. For each subject that a row affects, calls `add(subject, stored, implied)` with the row's
     /// share of the two values. Returns how many rows were checked for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
         // The empty prefix `&[]` selects all rows of a column family.
@@ -176,7 +176,7 @@ impl Pass<'_> {
             let fits = self.db.order(returned)?.is_some_and(|buy| {
                 (buy.side, *side, buy.name, buy.price, &buy.account) == (Side::Buy, Side::Sell, *name, *price, account)
             });
-            // The two values are equal (1 and 1) only if the return fits the buy that it names.
+            // The two values are equal (1 and 1) only if the return matches the buy that it references.
             add(Subject::Return { order: *number }, 1, fits.into());
             add(Subject::Returned { order: returned }, 0, units);
         }
@@ -204,13 +204,13 @@ impl Pass<'_> {
                     }
                 }
             }
-            // A cancelled or expired basket implies no orders and no hold. So an order or a hold that names such a
+            // A cancelled or expired basket implies no orders and no hold. So an order or a hold that references such a
             // basket shows up as a difference.
             BasketState::Cancelled | BasketState::Expired | BasketState::Other(_) => {}
         }
     }
 
-    /// Visits the rows whose keys begin with `prefix`, and returns their number.
+    /// Visits the rows whose keys start with `prefix`, and returns their number.
     fn scan<T>(
         &self,
         family: &str,
@@ -219,7 +219,7 @@ impl Pass<'_> {
         mut visit: impl FnMut(&[u8], T) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let mut options = ReadOptions::default();
-        // Keep these rows out of RocksDB's cache, where they would displace data that trades need.
+        // Keep these rows out of RocksDB's cache, where they would evict data that trades need.
         options.fill_cache(false);
         options.set_iterate_range(PrefixRange(prefix));
         self.snapshot.iterator_cf_opt(self.db.family(family), options, IteratorMode::Start).try_fold(0, |count, row| {

@@ -86,7 +86,7 @@ const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// row, but trades wait while a write runs.
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
 /// Unwritten changes also go to the database once they hold this many orders, stocks and other rows. Counting outcomes
-/// is not enough, because one basket can make thousands of rows.
+/// is not enough, because one basket can create thousands of rows.
 const UNWRITTEN_ROWS_MAX: usize = 8_192;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
@@ -106,7 +106,7 @@ pub struct ReplicatedState {
     /// A copy of the totals in `inner`, so that readers do not wait for an apply.
     totals: RwLock<Totals>,
     recent: Mutex<RecentChanges>,
-    /// Announces the last applied entry; `None` before the first one.
+    /// Publishes the last applied entry; `None` before the first one.
     applied: watch::Sender<Option<LogId>>,
     index: Index,
     faults: Faults,
@@ -118,7 +118,7 @@ pub struct ReplicatedState {
 struct Inner {
     state: AppliedState,
     position: LastApplied,
-    /// The changes by entries that were applied since the last write to the database.
+    /// The changes from entries applied since the last write to the database.
     unwritten: Option<Changes>,
 }
 
@@ -128,7 +128,7 @@ impl Inner {
         Ok(Self { state: db.load()?, position: db.position()?, unwritten: None })
     }
 
-    /// Writes the unwritten changes, if there are any, to the database in one atomic step.
+    /// Atomically writes any unwritten changes to the database.
     fn write_changes(&mut self, db: &StateDb) -> Result<(), Fault> {
         if let Some(changes) = &self.unwritten {
             db.commit(changes, &self.state, &self.position)?;
@@ -186,14 +186,14 @@ impl ReplicatedState {
         store::record(&self.faults, fault);
     }
 
-    /// The first corruption that was found in stored orders, outcomes or other rows, if any. Such corruption does not stop the
-    /// replica: it can still vote and apply new entries, and does so until it has a replacement for its state.
+    /// The first corruption that was found in stored orders, outcomes or other rows, if any. Such corruption does not
+    /// stop the replica: it can still vote and apply new entries, and does so until it has a replacement for its state.
     pub fn old_corruption(&self) -> Option<Fault> {
         self.current_db().old_corruption.get().cloned()
     }
 
-    /// Records corruption that was found in a checkpoint as [`Self::old_corruption`]. A checkpoint shares its files with the
-    /// database, so the database is corrupt too.
+    /// Records corruption that was found in a checkpoint as [`Self::old_corruption`]. A checkpoint shares its files
+    /// with the database, so the database is corrupt too.
     pub fn note_old_corruption(&self, corruption: Fault) {
         self.current_db().old_corruption.get_or_init(|| corruption);
     }
@@ -255,7 +255,7 @@ impl ReplicatedState {
         members.into_iter()
     }
 
-    /// Writes the changes that are still in memory, and returns the database, which then has every applied entry.
+    /// Writes the changes that are still in memory and returns the database, which then has every applied entry.
     ///
     /// # Errors
     /// If the database or an apply has ever failed, because applied entries may then be missing.
@@ -274,28 +274,28 @@ impl ReplicatedState {
         Arc::clone(&self.db.read())
     }
 
-    /// Size of the database's files, without data that is still in memory.
+    /// Size of the database's files, excluding data still in memory.
     pub fn file_bytes(&self) -> Result<u64, Fault> {
         self.current_db().file_bytes()
     }
 
-    /// The number of orders in the database's files, without those that are still in memory.
+    /// The number of orders in the database's files, excluding those still in memory.
     pub fn orders_in_files(&self) -> Result<u64, Fault> {
         self.current_db().orders_in_files()
     }
 
-    /// Locks the part of the state that is in memory for reading. No entry is applied while the guard exists.
+    /// Read-locks the in-memory state. No entry is applied while the guard is held.
     fn inner(&self) -> parking_lot::RwLockReadGuard<'_, Inner> {
         self.inner.read()
     }
 
-    /// Notifies of each change of the last applied entry. A call of [`Self::flush_db`] after the notification returns a
+    /// Notifies whenever the last applied entry changes. A call to [`Self::flush_db`] after the notification returns a
     /// database that has this entry.
     pub fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
         self.applied.subscribe()
     }
 
-    /// The last applied entry, if there is one.
+    /// The last applied entry, if any.
     pub fn last_applied(&self) -> Option<LogId> {
         *self.applied.borrow()
     }
@@ -314,7 +314,7 @@ impl ReplicatedState {
     pub fn cluster_version(&self) -> ClusterVersion {
         match self.inner().state.version {
             // 0 means that no command has been applied yet. A new cluster has nothing to upgrade, so it starts with the
-            // newest version. All requests then work from its start, even if a member is down.
+            // newest version. All requests then work from the start, even if a member is down.
             0 => version::NEWEST,
             applied => applied,
         }
@@ -335,9 +335,9 @@ impl ReplicatedState {
         self.inner().state.stocks.len()
     }
 
-    /// Responds to operations without writing a log entry, for a leader that is short of disk space. Blocks.
+    /// Responds to operations without writing a log entry, for a leader that is low on disk space. Blocks.
     ///
-    /// A repeated operation gets its stored outcome, and most new ones get [`Decision::NoSpace`]. The result is `None`
+    /// A retried operation gets its stored outcome, and most new ones get [`Decision::NoSpace`]. The result is `None`
     /// for an operation that ends an open hold, which still needs an entry. Also returns the log index that must be
     /// released before these decisions are sent.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
@@ -360,7 +360,7 @@ impl ReplicatedState {
         Ok((decisions, index_of(self.position().last_applied)))
     }
 
-    /// Whether a hold has reached its deadline by `now`. A log entry with that time would end it.
+    /// Whether a hold has reached its deadline by `now`. A log entry with that time would expire it.
     pub fn has_expired_holds(&self, now: Timestamp) -> bool {
         self.inner().state.holds.next_expired(now).is_some()
     }
@@ -420,7 +420,7 @@ impl ReplicatedState {
             applier.changes = unwritten.take().unwrap_or_default();
             for entry in entries {
                 // After an error, the unwritten changes are lost. So record the fault, which makes `flush_db` fail;
-                // otherwise a read would see a database that lacks those changes.
+                // otherwise a read would see a database that is missing those changes.
                 let (decisions, recent) =
                     apply_entry(&mut applier, position, entry).inspect_err(|fault| self.fail(fault.clone()))?;
                 published.extend(recent);
@@ -450,8 +450,8 @@ impl ReplicatedState {
         })
     }
 
-    /// Replaces the state by the snapshot in `directory`, which the leader has sent and which must end with the entry
-    /// `expected`. Fails, and stops the replica, if the snapshot lacks orders that this replica has. Blocks.
+    /// Replaces the state with the snapshot in `directory`, which the leader has sent and which must end with the entry
+    /// `expected`. Fails, and stops the replica, if the snapshot is missing orders that this replica has. Blocks.
     pub fn install(&self, directory: &Path, expected: Option<LogId>) -> Result<()> {
         let found = StateDb::position_in(directory)?.last_applied;
         anyhow::ensure!(found == expected, "the snapshot ends at {found:?}, expected {expected:?}");
@@ -477,7 +477,7 @@ impl ReplicatedState {
         let mut db = Arc::new(db);
         let mut recent = RecentChanges::starting_at(index_of(applied), inner.state.checksum);
         {
-            // Swap, because freeing the old state takes long and must happen after the locks are released.
+            // Swap, because freeing the old state is slow and must happen after the locks are released.
             let mut current = self.inner.write();
             std::mem::swap(&mut *current, &mut inner);
             std::mem::swap(&mut *self.db.write(), &mut db);
@@ -501,7 +501,7 @@ impl ReplicatedState {
 }
 
 impl Drop for ReplicatedState {
-    /// Writes the unwritten changes, so that the next start need not apply their entries again.
+    /// Writes the unwritten changes, so thon the next start need not replay their entries.
     fn drop(&mut self) {
         let _ = self.flush_db();
     }
@@ -525,7 +525,7 @@ pub fn apply_entry(
         }
         EntryPayload::Normal(command) => {
             let index = entry.log_id.index;
-            // The entry is committed, so skipping it would make this replica differ from the others. It must stop.
+            // The entry is committed, so skipping it would make this replica diverge from the others. It must stop.
             let decoded = command.decode().map_err(|error| {
                 Fault::new(FaultKind::Incompatible, format_args!("cannot apply log entry {index}: {error}"))
             })?;

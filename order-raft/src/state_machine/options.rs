@@ -22,15 +22,14 @@ const OPEN_FILES_MAX: usize = 256;
 /// The size of RocksDB's cache. It holds the filters and indexes of about 40 million orders. With more orders, some of
 /// those are read from the files again.
 const BLOCK_CACHE_BYTES: usize = 128 << 20;
-/// The size of the pieces in which RocksDB loads a bloom filter. With smaller pieces, finding the right one takes
-/// longer. With larger ones, a lookup that misses the cache reads more.
+/// The bloom filter partition size. Smaller partitions take longer to locate; larger ones make a cache miss read more.
 const FILTER_PARTITION_BYTES: usize = 16 << 10;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Share of a memtable that its bloom filter may use.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
-/// Each write has its keys in order. With this option, the search for a key's place in the memtable starts at the key
-/// before it, and not at the top of the skip list. RocksDB remembers one such place for each prefix, and all keys share
-/// the prefix of length 0. The crate `rocksdb` has no method for the option.
+/// The keys in each write are sorted. With this option, the search for a key's place in the memtable starts at the
+/// previous key rather than at the top of the skip list. RocksDB remembers one such place for each prefix, and all keys
+/// share the prefix of length 0. The `rocksdb` crate has no method for the option.
 const INSERT_NEAR_PREVIOUS_KEY: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
 
 /// Opens the state database at `path` for writing, or creates it.
@@ -53,7 +52,7 @@ pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
     Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), rejects_write_ahead_files)?)
 }
 
-/// The RocksDB settings that are the same for writable and read-only state databases.
+/// The RocksDB options shared by writable and read-only state databases.
 fn options() -> Options {
     let mut options = Options::default();
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.

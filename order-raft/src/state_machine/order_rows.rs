@@ -2,8 +2,8 @@
 //!
 //! RocksDB's cost is mostly per row, so orders share rows where they can. Order numbers form *groups* of
 //! [`GROUP_ORDERS`]: 1 to 16, 17 to 32, and so on. If a single log entry creates all orders of a group, and they are
-//! not too large, they share a row. Every other order has a row of its own. A row is a list of encoded orders, and its
-//! key is the number of the last one.
+//! not too large, they share a row. Every other order has its own row. A row is a list of encoded orders, and its key
+//! is the number of the last one.
 //!
 //! For example, an entry that creates orders 15 to 33 writes rows 15, 16, 32 (with the orders 17 to 32) and 33.
 //!

@@ -86,8 +86,8 @@ impl ReplicatedState {
             }
             Query::Basket(query) => {
                 let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
-                // A basket can change during the read. So read the applied log index again afterwards; only that
-                // index is sure to cover the change.
+                // A basket can change during the read. So read the applied log index again afterwards; only that index
+                // is guaranteed to cover the change.
                 Ok((query.encode_output(&basket), self.index_after_apply()))
             }
             Query::Rejected(query) => {

@@ -9,7 +9,7 @@ use bazaar_shop::{StockChange, digest::StocksChecksum};
 /// The maximum number of stock changes that are kept, counted over all entries.
 const RECENT_CHANGES_MAX: usize = 131_072;
 
-/// The stock changes that one applied log entry has made.
+/// The stock changes made by one applied log entry.
 #[derive(Debug)]
 pub struct RecentEntry {
     /// The log index of the entry.
@@ -51,7 +51,7 @@ impl RecentChanges {
         Self { entries: VecDeque::new(), changes: 0, covers_after: applied, first_checksum: checksum, applied }
     }
 
-    /// Adds the next entries, up to the index `applied`, and forgets the oldest ones if there are too many.
+    /// Adds the next entries, up to the index `applied`, and evicts the oldest ones if there are too many.
     pub fn extend(&mut self, entries: impl IntoIterator<Item = RecentEntry>, applied: u64) {
         for mut entry in entries.into_iter().filter(|entry| !entry.changed.is_empty()) {
             // Free the vector's spare capacity. The limit counts only changes, so it would not bound that memory.
@@ -97,7 +97,7 @@ impl RecentChanges {
         }
         // The range also covers entries that changed no stock. The catalog must learn their indexes too: every response
         // waits until the catalog has confirmed its index (R5), and the catalog may use a lease only after it has
-        // reached the index that the lease names (R2).
+        // reached the lease's floor (R2).
         let mut through = self.applied.max(previous);
         let mut changes = Vec::new();
         let mut contexts = Vec::new();

@@ -1,7 +1,7 @@
 //! Assembles one intact state from several that are corrupt in different places, for a recovery.
 //!
 //! Orders and outcomes never change once they are written. So if one state cannot read some of them, any state that is
-//! at least as new can supply them; its later rows are left out. All other rows do change, so only a state that ends at
+//! at least as new can supply them; its later rows are omitted. All other rows do change, so only a state that ends at
 //! the same log entry can supply those. The index is not copied, because the replicas rebuild it.
 
 use anyhow::{Result, ensure};
@@ -19,7 +19,7 @@ use crate::raft::fault::Fault;
 /// The copy shares no file with its sources. Blocks.
 ///
 /// # Errors
-/// If some rows can be read nowhere, or the orders do not match their digest. `copy` is then incomplete.
+/// If some rows are unreadable in every source, or the orders do not match their digest. `copy` is then incomplete.
 pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<()> {
     let last = base.position()?.last_applied;
     let totals = base.totals()?;
@@ -47,8 +47,8 @@ pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<(
     Ok(())
 }
 
-/// Copies the rows of one column family for which `belongs` is true, in the order of their keys. When a source hits
-/// corruption, the next source continues after the last key that was read. Fails if all sources fail at the same place.
+/// Copies the rows of one column family for which `belongs` is true, in key order. When a source hits corruption, the
+/// next source continues after the last key that was read. Fails if all sources fail at the same place.
 fn copy_family(
     sources: &[&StateDb],
     family: &str,
@@ -57,7 +57,7 @@ fn copy_family(
 ) -> Result<(), Fault> {
     let mut next = Vec::new();
     let mut batch = WriteBatch::default();
-    // The errors of the sources that could not read on from the key `next`.
+    // The errors of the sources that could not continue from the key `next`.
     let mut faults = Vec::new();
     for source in sources.iter().cycle() {
         let mut options = ReadOptions::default();

@@ -46,7 +46,7 @@ pub struct Generations {
     temporary_permit: Arc<Semaphore>,
 }
 
-/// A checkpoint that is deleted when it is dropped, or at the next start after a crash.
+/// A checkpoint that is deleted when it is dropped, or on the next start after a crash.
 #[derive(Debug)]
 pub struct TemporaryCheckpoint {
     pub dir: SnapshotDir,
@@ -172,7 +172,7 @@ impl Generations {
         self.newest.lock().take_if(|(position, _)| position.last_applied < purged);
     }
 
-    /// Creates a checkpoint of the database, and deletes old ones.
+    /// Creates a checkpoint of the database and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(LastApplied, PathBuf)> {
         self.create(db, Newest::Trusted)
     }
@@ -183,8 +183,8 @@ impl Generations {
         self.create(db, Newest::Corrupt).map(drop)
     }
 
-    /// Like [`Self::try_create`], but retries if somebody deletes the directory `snapshots` meanwhile. That does not
-    /// harm the state, so it must neither stop the replica nor pass for corruption.
+    /// Like [`Self::try_create`], but retries if the `snapshots` directory is deleted concurrently. That does not harm
+    /// the state, so it must neither stop the replica nor be mistaken for corruption.
     fn create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // RocksDB creates a missing directory again when it opens a checkpoint, so only the inode shows a deletion. The
@@ -200,16 +200,16 @@ impl Generations {
         }
     }
 
-    /// Creates a checkpoint in a draft directory, gives it its final name, and deletes old ones. Returns its position and
-    /// its path. If the newest one is corrupt, the new checkpoint is verified first, and replaces the newest one even if
-    /// both end at the same entry.
+    /// Creates a checkpoint in a draft directory, gives it its final name, and deletes old ones. Returns its position
+    /// and its path. If the newest one is corrupt, the new checkpoint is verified first, and replaces the newest one
+    /// even if both end at the same entry.
     fn try_create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
         if draft.exists() {
             remove(&draft)?;
         }
-        // Somebody may have deleted the directory `snapshots`.
+        // The `snapshots` directory may have been deleted.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
         if newest == Newest::Corrupt {
@@ -253,7 +253,7 @@ impl Generations {
         if self.temporary.exists() { remove(&self.temporary) } else { Ok(()) }
     }
 
-    /// The position and the directory of the newest usable checkpoint, if there is one.
+    /// The position and the directory of the newest usable checkpoint, if any.
     pub fn newest_checkpoint(&self) -> Option<(LastApplied, PathBuf)> {
         self.newest.lock().clone()
     }
@@ -303,8 +303,8 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
 }
 
 /// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a
-/// replacement that a repair has fetched. Skips directories that cannot be listed, and does not read `CURRENT`, which may
-/// be corrupt.
+/// replacement that a repair has fetched. Skips directories that cannot be listed, and does not read `CURRENT`, which
+/// may be corrupt.
 pub fn stored_states(root: &Path) -> Vec<PathBuf> {
     let generations = directories(&root.join("state")).unwrap_or_default();
     let replacement = Some(root.join(REPLACEMENT_DIRECTORY)).filter(|directory| directory.exists());
@@ -319,7 +319,7 @@ pub fn stored_checkpoints(root: &Path) -> Vec<PathBuf> {
     checkpoints
 }
 
-/// The last applied entry that is stored in the data directory `root`. Changes no file.
+/// The last applied entry that is stored in the data directory `root`. Modifies no files.
 pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
     let state = root.join("state");
     if !state.exists() {
@@ -339,7 +339,7 @@ pub fn current_generation(state: &Path) -> Result<PathBuf> {
     Ok(state.join(name))
 }
 
-/// Reads the position of a checkpoint, and checks that it matches the name of the checkpoint's directory.
+/// Reads the position of a checkpoint and checks that it matches the name of the checkpoint's directory.
 fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // If RocksDB's manifest file is truncated, a checkpoint opens as an earlier state. Only the name reveals that.
@@ -372,7 +372,7 @@ fn generation_number(directory: &Path) -> Option<u64> {
     directory.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok()
 }
 
-/// Deletes a directory with all its content.
+/// Deletes a directory recursively.
 fn remove(directory: &Path) -> Result<()> {
     fs::remove_dir_all(directory).with_context(|| format!("cannot delete {}", directory.display()))
 }

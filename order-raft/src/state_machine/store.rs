@@ -56,7 +56,7 @@ pub const OTHER_EVENTS_KEY: &[u8] = b"other-events";
 pub const TIME_PEAK_KEY: &[u8] = b"time-peak";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
 
-/// Size of one step when rows are copied or scrubbed.
+/// Chunk size for copying or scrubbing rows.
 pub(super) const STEP_BYTES: usize = 1 << 20;
 
 /// A stored key and its value.
@@ -88,11 +88,12 @@ pub struct StateDb {
     pub(super) path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
-    /// The first corruption found in old rows, which does not stop the replica: see [`super::ReplicatedState::old_corruption`].
+    /// The first corruption found in old rows, which does not stop the replica: see
+    /// [`super::ReplicatedState::old_corruption`].
     pub(super) old_corruption: OnceLock<Fault>,
 }
 
-/// Holds the first fault of a state database, and wakes those who wait for one. After a fault, the replica must stop.
+/// Holds the first fault of a state database and wakes its waiters. After a fault, the replica must stop.
 pub type Faults = watch::Sender<Option<Fault>>;
 
 /// Records a fault, unless there already is one.
@@ -149,8 +150,8 @@ impl StateDb {
             }
             Ok(())
         };
-        // An old checkpoint can be deleted at any time. Its directory is then gone, or empty because opening has created it
-        // again.
+        // An old checkpoint can be deleted at any time. Its directory is then gone, or empty because opening has
+        // created it again.
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
         match read_all() {
             Err(fault) if fault.is_untrusted() && !is_deleted() => {
@@ -185,7 +186,7 @@ impl StateDb {
         self.decoded(family, codec::decode(bytes))
     }
 
-    /// Passes on the result of decoding a record of `family`. An error is first recorded as a fault.
+    /// Returns the result of decoding a record of `family`. An error is first recorded as a fault.
     pub(super) fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, Fault> {
         result.map_err(|error| self.fault(family, Fault::from(&error)))
     }
@@ -195,8 +196,8 @@ impl StateDb {
         self.fault(family, Fault::from(error))
     }
 
-    /// Records a fault, and returns it with the database's path in its message. `operation` is a column family or an
-    /// action such as "write". Corruption in old rows is only noted; any other fault stops the replica.
+    /// Records a fault and returns it with the database's path in its message. `operation` is a column family or an
+    /// action such as "write". Corruption in old rows is only recorded; any other fault stops the replica.
     fn fault(&self, operation: &str, fault: Fault) -> Fault {
         let fault = fault.during(format_args!("cannot use the state database {} ({operation})", self.path.display()));
         // Only the reader of a corrupt order, outcome or row fails. If that is apply, it stops the replica itself.
@@ -230,7 +231,7 @@ impl StateDb {
         self.db().flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.failed("flush", &error))
     }
 
-    /// Writes `batch` atomically, but only to RocksDB's memory. It is durable at the latest after the next `save`.
+    /// Writes `batch` atomically, but only to RocksDB's memory. It is guaranteed durable after the next `save`.
     pub(super) fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
         self.db().write_without_wal(batch).map_err(|error| self.failed("write", &error))
     }
@@ -250,7 +251,7 @@ impl StateDb {
         Ok(totals)
     }
 
-    /// Loads the part of the state that is kept in memory.
+    /// Loads the in-memory state.
     pub fn load(&self) -> Result<AppliedState, Fault> {
         let stocks = self.inventory()?.stocks;
         let checksum = StocksChecksum::of(&stocks);
@@ -322,7 +323,7 @@ impl StateDb {
         self.write(batch)
     }
 
-    /// The keys and records in [`ROWS`] whose keys begin with `prefix`, as they are at the time of the call.
+    /// The keys and records in [`ROWS`] whose keys start with `prefix`, as they are at the time of the call.
     pub(super) fn rows<T: DeserializeOwned>(
         &self,
         prefix: &[u8],
@@ -345,7 +346,7 @@ impl StateDb {
         self.write(batch)
     }
 
-    /// Size of the database's files, without data that is still in memory.
+    /// Size of the database's files, excluding data still in memory.
     pub fn file_bytes(&self) -> Result<u64, Fault> {
         FAMILIES.into_iter().try_fold(0, |sum, family| {
             let bytes = self.db().property_int_value_cf(self.family(family), LIVE_SST_FILES_SIZE);
@@ -420,16 +421,17 @@ impl StateDb {
 
     /// Creates a checkpoint, with hard links where possible, at `path`, which must not exist.
     pub fn checkpoint(&self, path: &Path) -> Result<()> {
-        // Creating a checkpoint first writes RocksDB's memory to files. If that filled the disk, RocksDB would refuse
+        // Creating a checkpoint first writes RocksDB's memory to files. If that filled the disk, RocksDB would reject
         // all later writes, and the replica would have to stop.
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
         require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is not
-        // corruption if one is deleted in between, and the next listing lacks it. Real corruption fails again.
+        // corruption if one is deleted in between, and the next listing omits it. Real corruption fails again.
         let linked = link().or_else(|first| link().map_err(|_| first));
         let created = match linked {
-            // File systems report missing support for links in several ways, and RocksDB copies only after some of them.
+            // File systems report missing hard link support in several ways, and RocksDB copies only after some of
+            // them.
             Err(error)
                 if error.as_ref().contains("while link file") && Fault::from(&error).kind != FaultKind::Corrupt =>
             {
@@ -509,7 +511,7 @@ impl Store for StateDb {
 
     /// Looks up the stored outcome for each key, in the order of `keys`; `None` for a new key.
     fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
-        // RocksDB's batched lookup takes long to set up, so a single key gets a plain read.
+        // RocksDB's batched lookup has a high setup cost, so a single key gets a plain read.
         if let [key] = keys {
             return Ok(vec![self.read(OUTCOMES, &key.to_bytes())?]);
         }

@@ -56,7 +56,7 @@ fn processes_that_outlive_their_data_can_be_stopped() -> Result<()> {
     let cluster = Local::start()?;
     buy(&cluster)?;
     fs::rename(cluster.data(), cluster.data().with_file_name("trash"))?;
-    fail_and_paste(&cluster, &["start"], "its processes still run")?;
+    fail_and_paste(&cluster, &["start"], "its processes are still running")?;
     ensure!(cluster.pids()?.is_empty(), "processes are left");
     // What a replica leaves behind if it notices the deletion before that is complete.
     fs::create_dir_all(cluster.data().join("replica-2"))?;

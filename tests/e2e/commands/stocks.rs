@@ -60,7 +60,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     let remove = "stocks remove NewCo --key gone";
     ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the answer differs");
     let repeated = succeeds(&cluster, remove)?;
-    ensure!(repeated.contains("this key was used before; nothing changed now"), "{repeated}");
+    ensure!(repeated.contains("this key was used before; nothing changed"), "{repeated}");
     fails(&cluster, "stocks remove NewCo", 5, "stock not found")?;
 
     ensure!(run(cluster.command(&["stop"]))?.status.success(), "cannot stop the cluster");

@@ -196,8 +196,8 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     cluster.check(Some(&records)).await.map(drop)
 }
 
-/// No replica can tell that a whole directory went back in time if the only observer is down. When the observer returns,
-/// it must keep the orders and raise the alarm.
+/// No replica can tell that a whole directory went back in time if the only observer is down. When the observer
+/// returns, it must keep the orders and raise the alarm.
 #[tokio::test]
 async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> {
     let mut cluster = Cluster::start().await?;

@@ -1,5 +1,5 @@
-//! Disk faults. A replica with corrupt files is repaired. One whose disk fails exits with one error message that says what
-//! is wrong and what to do. The others accept trades, and no acknowledged order is lost.
+//! Disk faults. A replica with corrupt files is repaired. One whose disk fails exits with one error message that says
+//! what is wrong and what to do. The others accept trades, and no acknowledged order is lost.
 
 mod corruption;
 mod lost;
@@ -121,7 +121,8 @@ async fn corrupt_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> 
     Ok(())
 }
 
-/// Waits until a replica has moved its files to `corrupt-NUMBER` and the cluster is healthy. Returns the recorded reason.
+/// Waits until a replica has moved its files to `corrupt-NUMBER` and the cluster is healthy. Returns the recorded
+/// reason.
 async fn repaired(cluster: &Cluster, id: u64, number: u32) -> Result<String> {
     let file = cluster.data(Name::Replica(id)).join(format!("corrupt-{number}/CORRUPT"));
     let reason = wait_until(format!("{} exists", file.display()), || async { fs::read_to_string(&file).ok() }).await?;

@@ -1,4 +1,5 @@
-//! Every kind of file in a replica's data directory × every kind of corruption × the state of the other replicas, with TLS.
+//! Every kind of file in a replica's data directory × every kind of corruption × the state of the other replicas, with
+//! TLS.
 //!
 //! The kinds of files are read from a real directory, so a new file gets its cells without a change here. In each cell,
 //! all acknowledged orders must survive, and the cluster must become healthy without an operator.

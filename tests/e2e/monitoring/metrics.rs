@@ -39,7 +39,7 @@ fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
          Every process exports these metrics at `GET /metrics` in the Prometheus format. Counters and gauges without labels exist from the start, with the value 0.\n\n\
-         This file is generated from the code. Update it with `UPDATE_DOCS=1 scripts/test --all --test e2e metrics::`. [Operations](../guides/operations.md#watching) explains which metrics to watch first.\n",
+         This file is generated from the code. Update it with `UPDATE_DOCS=1 scripts/test --all --test e2e metrics::`. [Operations](../guides/operations.md#monitoring) explains which metrics to watch first.\n",
     );
     for (title, introduction, tables) in sections() {
         let _ = write!(text, "\n## {title}\n\n{introduction}\n\n");

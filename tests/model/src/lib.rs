@@ -4,8 +4,8 @@
 //! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release),
 //! [`Announcer`](bazaar_order_raft::catalog_sync::announcer::Announcer) and
 //! [`Promises`](bazaar_order_raft::network::Promises) of the replicas,
-//! [`Mirror`](bazaar_catalog::mirror::Mirror) of the catalog, and [`Cache`](bazaar_frontend::lookup::cache::Cache) of the
-//! frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
+//! [`Mirror`](bazaar_catalog::mirror::Mirror) of the catalog, and [`Cache`](bazaar_frontend::lookup::cache::Cache) of
+//! the frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
 //!
 //! | service | model |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Announcements (R12, R13). The model tries them in every order of events; these tests cover what it leaves out.
+//! Announcements (R12, R13). The model explores every interleaving; these tests cover what it leaves out.
 
 use bazaar_protocol::internal::FETCHES_MAX;
 

@@ -66,7 +66,7 @@ fn impossible_numbers_never_enter_the_copy() {
     ] {
         let change = StockChange { previous_version: Some(1), stock };
         assert_eq!(mirror().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
-        let refusal = ApiError::invalid("invalid inventory: a number of stock A is out of range");
+        let refusal = ApiError::invalid("invalid inventory: stock A has a value out of range");
         assert_eq!(mirror().accepts_inventory(&inventory(11, vec![stock])), Err(refusal));
     }
 }

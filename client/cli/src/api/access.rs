@@ -44,7 +44,7 @@ pub struct AccessArgs {
     pub token_over_http: bool,
 }
 
-/// The credentials with which a command connects: its TLS settings and its token. Cloning is cheap.
+/// A command's credentials: its TLS settings and token. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     connector: Connector,
@@ -52,7 +52,7 @@ pub struct Access {
     authorization: Option<String>,
     has_bundle_token: bool,
     token_over_http: bool,
-    /// The access flags that the user gave, as names and values of environment variables.
+    /// The access flags the user passed, as environment variables.
     variables: Vec<(&'static str, String)>,
 }
 
@@ -78,7 +78,7 @@ impl AccessArgs {
         Ok(Access { caller, connector, authorization, has_bundle_token, token_over_http, variables })
     }
 
-    /// Returns the flags that the user gave, as names and values of environment variables.
+    /// Returns the flags the user passed, as environment variables.
     fn variables(&self) -> Vec<(&'static str, String)> {
         let given = [
             ("BAZAAR_CA", &self.ca),
@@ -90,8 +90,7 @@ impl AccessArgs {
         given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect()
     }
 
-    /// Loads the TLS files. A file that a flag names takes precedence over the one in `in_config`. TLS is off if
-    /// neither names a CA.
+    /// Loads the TLS files. Flags take precedence over `in_config`. TLS is off if neither specifies a CA.
     fn connector(&self, in_config: Option<TlsConfig>) -> Result<Connector> {
         let certified_key = match (&self.certificate, &self.certificate_key) {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
@@ -145,15 +144,15 @@ impl Access {
         &self.connector
     }
 
-    /// The value of the header `Authorization`, if there is a token.
+    /// The `Authorization` header value, if there is a token.
     pub fn authorization(&self) -> Option<&str> {
         self.authorization.as_deref()
     }
 
-    /// Fails if sending the token to `url` would let others read it, unless the user gave `--token-over-http`.
+    /// Fails if sending the token to `url` would expose it, unless `--token-over-http` is set.
     ///
-    /// A token that the user gave may travel without TLS within this machine. The token of the operator's bundle always
-    /// needs TLS.
+    /// A user-supplied token may be sent to this machine without TLS. The token from the operator's bundle always
+    /// requires TLS.
     pub(crate) fn must_protect_token(&self, url: &str) -> Result<()> {
         // The user may not know that the bundle's token is sent, so that token needs TLS even within this machine.
         let is_unsafe = if self.has_bundle_token { !url.starts_with("https:") } else { is_exposed(url) };
@@ -164,13 +163,13 @@ impl Access {
         Ok(())
     }
 
-    /// Whether the token was taken from the operator's bundle because the user gave no `--token`.
+    /// Whether the token came from the operator's bundle because `--token` was not set.
     pub fn has_bundle_token(&self) -> bool {
         self.has_bundle_token
     }
 
-    /// Returns the access flags as environment variables for a child process. They are not passed as arguments, because
-    /// other users can see a command line, and so would see the token.
+    /// Returns the access flags as environment variables for a child process. Passing them as arguments would expose
+    /// the token to other users.
     pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.variables.iter().map(|(name, value)| (*name, value.as_str()))
     }

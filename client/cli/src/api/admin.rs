@@ -30,15 +30,15 @@ use crate::{
     },
 };
 
-/// The timeout of small reads, such as health and membership. It is short, so that one paused process does not delay
-/// the report on the others.
+/// Timeout for small reads, such as health and membership. It is short so that one paused process does not delay the
+/// report on the others.
 pub(crate) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of larger reads, such as inventories, digests and the Raft state.
+/// Timeout for larger reads, such as inventories, digests and the Raft state.
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a backup or an audit. A replica reads its whole state before it responds to such a request.
+/// Timeout for a backup or an audit. The replica reads its whole state before responding.
 const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout of a request that changes the leader or the members. It is longer than the server's own
-/// timeout, so that the user sees the server's error.
+/// Timeout for a leadership or membership change. It exceeds the server's timeout so that the user sees the server's
+/// error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long to wait until all replicas are running and up to date.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates a client for a replica of the configuration. It connects only when it sends a request.
+    /// Creates a client for a configured replica. It connects lazily.
     pub fn new(config: &ReplicaConfig, caller: &Caller) -> Self {
         Self { id: config.id, caller: caller.clone(), service: config.service.clone(), admin: config.admin.clone() }
     }
@@ -71,7 +71,7 @@ impl Replica {
         config.replicas.iter().map(|replica| Self::new(replica, caller)).collect()
     }
 
-    /// Creates a client for a voter that the cluster reports but the configuration lacks. Only the voter's service
+    /// Creates a client for a voter that the cluster reports but that is not configured. Only the voter's service
     /// address is known, so admin requests will fail. Returns `None` if that address is invalid.
     pub fn of_voter(voter: &ServiceAddress, caller: &Caller) -> Option<Self> {
         let service: Address = voter.service.parse().ok()?;
@@ -98,7 +98,7 @@ impl Replica {
         self.data(&self.admin, "/admin/raft", CONTENT_TIMEOUT).await
     }
 
-    /// `POST /admin/transfer`: makes this leader hand its leadership to another replica.
+    /// `POST /admin/transfer`: transfers leadership to another replica.
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), Failure> {
         self.post::<Transfer>("/admin/transfer", &Transfer { to }, CHANGE_TIMEOUT).await.map(drop)
     }
@@ -106,32 +106,32 @@ impl Replica {
     /// Makes the replica replace its log with a snapshot. Returns the index of the last purged entry.
     pub async fn compact(&self) -> Result<u64, Failure> {
         let SnapshotStart { purged, .. } = self.post("/admin/snapshot?compact=true", &(), CHANGE_TIMEOUT).await?;
-        purged.ok_or_else(|| Failure::Broken("the replica has kept its log".into()))
+        purged.ok_or_else(|| Failure::Broken("the replica did not purge its log".into()))
     }
 
-    /// `GET /admin/backup`. The body of the response is the backup.
+    /// `GET /admin/backup`. The response body is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
         let request = self.caller.get(self.caller.url(&self.admin, "/admin/backup"));
         let response = timeout(WHOLE_STATE_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
         successful(response).await
     }
 
-    /// Asks whether the replica belongs to a cluster or still waits for `bazaar init`, with `GET /admin/bootstrap`.
+    /// Asks whether the replica belongs to a cluster or is waiting for `bazaar init`, with `GET /admin/bootstrap`.
     pub async fn bootstrap_state(&self) -> Result<BootstrapView, Failure> {
         self.data(&self.admin, "/admin/bootstrap", LOOK_TIMEOUT).await
     }
 
-    /// Makes the replica take one step of creating a cluster, with `POST /admin/bootstrap`.
+    /// Runs one bootstrap step on the replica, with `POST /admin/bootstrap`.
     pub async fn bootstrap_step(&self, step: &BootstrapStep) -> Result<BootstrapView, Failure> {
         self.post("/admin/bootstrap", step, CHANGE_TIMEOUT).await
     }
 
-    /// Reads the members of the cluster as this replica knows them, with `GET /admin/members`.
+    /// Reads this replica's view of the membership, with `GET /admin/members`.
     pub async fn members(&self) -> Result<Members, Failure> {
         self.data(&self.admin, "/admin/members", LOOK_TIMEOUT).await
     }
 
-    /// Asks the replica, which must be the leader, to change the members, with `POST /admin/members`.
+    /// Asks the replica, which must be the leader, to change the membership, with `POST /admin/members`.
     pub async fn change_members(&self, change: &MemberChange) -> Result<Members, Failure> {
         self.post("/admin/members", change, CHANGE_TIMEOUT).await
     }
@@ -157,7 +157,7 @@ impl Replica {
         self.data(&self.admin, &format!("/admin/log?after={after}&limit={limit}"), CONTENT_TIMEOUT).await
     }
 
-    /// Posts JSON to the admin listener, and returns the field `data` of the response.
+    /// Posts JSON to the admin listener and returns the response's `data` field.
     async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -168,7 +168,7 @@ impl Replica {
         Ok(body.data)
     }
 
-    /// Sends a `GET` to one of the replica's listeners, and returns the field `data` of the response.
+    /// Sends a `GET` to one of the replica's listeners and returns the response's `data` field.
     async fn data<T: DeserializeOwned>(&self, address: &Address, path: &str, timeout: Duration) -> Result<T, Failure> {
         let body: Data<T> = get_json(&self.caller, &self.caller.url(address, path), timeout).await?;
         Ok(body.data)
@@ -192,8 +192,8 @@ pub fn must_be_permitted<'a, T: 'a>(
     }
 }
 
-/// Reads all stocks from the catalog or the frontend at the URL `base`, with `GET /stocks`. Also returns the id of the
-/// cluster, because a stock's version has a meaning only within one cluster.
+/// Reads all stocks from the catalog or the frontend at the URL `base`, with `GET /stocks`. Also returns the cluster
+/// id, because a stock's version is meaningful only within one cluster.
 pub async fn stocks_at(
     caller: &Caller,
     base: &str,
@@ -207,8 +207,8 @@ pub async fn stocks_at(
     Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
 }
 
-/// Sends a stock change to the catalog or the frontend at the URL `base`. If the change requires a certain version
-/// of the stock, `cluster` names the cluster from which that version was read.
+/// Sends a stock change to the catalog or the frontend at the URL `base`. If the change requires a specific stock
+/// version, `cluster` identifies the cluster from which that version was read.
 pub async fn change_stock(
     caller: &Caller,
     base: &str,
@@ -241,7 +241,7 @@ pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliE
     ))
 }
 
-/// Waits up to a minute until one replica leads and all others have caught up with it. Returns the leader's id.
+/// Waits up to a minute until there is a leader and all others have caught up with it. Returns the leader's id.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     let healths = join_all(replicas.iter().map(Replica::health)).await;
     must_be_permitted(&healths)?;

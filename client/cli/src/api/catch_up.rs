@@ -16,15 +16,15 @@ use super::{
 };
 use crate::output::{exit::Failure, hint, terminal::print_note};
 
-/// How long after its return a command waits for a replica. The catch-up itself goes on.
+/// How long a command waits for a rejoining replica. The catch-up continues after the timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
-/// Waits until replica `id`, which returned at the time `since`, has caught up. Returns its steps, with those of the
-/// election if its return has caused one. `running` are the replicas that can respond, out of `voters` configured ones.
+/// Waits until replica `id`, which rejoined at `since`, has caught up. Returns its steps, including any election it
+/// triggered. `running` are the replicas that can respond, out of `voters` configured ones.
 ///
 /// # Errors
-/// A sentence for the user, if the replica cannot catch up or takes longer than a minute.
+/// A user-facing message if the replica cannot catch up or takes longer than a minute.
 pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: UnixMs) -> Result<Vec<Step>, String> {
     loop {
         let views = join_all(running.iter().map(Replica::raft)).await;
@@ -55,7 +55,7 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
     }
 }
 
-/// Whether one of the `running` replicas leads, and does not have replica `id` among its members.
+/// Whether one of the `running` replicas is a leader whose membership excludes replica `id`.
 pub async fn is_removed(id: ReplicaId, running: &[Replica]) -> bool {
     let healths = join_all(running.iter().map(Replica::health)).await;
     let leader = election::leader_among(&healths).and_then(|leader| running.iter().find(|it| it.id == leader.id));
@@ -63,7 +63,7 @@ pub async fn is_removed(id: ReplicaId, running: &[Replica]) -> bool {
     leader.members().await.is_ok_and(|list| list.members.iter().all(|member| member.id != id))
 }
 
-/// The steps since the time `since`; `None` unless replica `id` has returned and caught up since then.
+/// The steps after `since`; `None` unless replica `id` has rejoined and caught up since then.
 fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Vec<Step>> {
     // Event times are rounded down.
     let is_new = |step: &Step| step.at >= since.floor();
@@ -78,7 +78,7 @@ fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Ve
     })
 }
 
-/// Prints every two seconds how far replica `id` has come. It never returns, so run it beside the wait.
+/// Prints the progress of replica `id` every two seconds. Never returns, so run it concurrently with the wait.
 pub async fn show_progress(id: ReplicaId, replicas: &[Replica]) {
     loop {
         sleep(PROGRESS_EVERY).await;

@@ -24,7 +24,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The width of a step's sentence. With its time and the tour's indentation, it fits 80 columns.
 const SENTENCE_COLUMNS: usize = 68;
 
-/// What followed a fault.
+/// The outcome of a fault.
 #[derive(Debug)]
 pub enum Aftermath {
     /// The leader is the same as before the fault.
@@ -39,13 +39,13 @@ pub enum Aftermath {
     NoLeader,
 }
 
-/// The time of this machine's clock, which the events of local replicas also use.
+/// The local wall-clock time, which local replicas also use for their events.
 pub fn now() -> UnixMs {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0
 }
 
-/// Waits until the `survivors` of a fault at the time `since` have a leader, or cannot get one. `voters` is the number
-/// of voting replicas, in case no survivor reports it.
+/// Waits until the `survivors` of a fault at `since` have a leader, or cannot elect one. `voters` is the number of
+/// voting replicas, in case no survivor reports it.
 pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> Aftermath {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
@@ -60,7 +60,7 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
             match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
                 None if has_responded => return Aftermath::SameLeader,
                 Some(failover) if is_complete(&failover, leader) => return Aftermath::Failover(failover),
-                // Only the leader's own events show its election, and they get the last step a moment late.
+                // Only the leader's own events show its election, and the last step is recorded slightly late.
                 _ => {}
             }
         }
@@ -69,7 +69,7 @@ pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> A
     Aftermath::NoLeader
 }
 
-/// Whether the new `leader` has recorded all steps that can be expected.
+/// Whether the new `leader` has recorded all expected steps.
 fn is_complete(failover: &Failover, leader: &Health) -> bool {
     let is_found = failover.time_of(|action| matches!(action, Action::RouteFound { .. })).is_some();
     let has_frontend = leader.frontends.iter().any(|link| link.state == LinkState::Up);
@@ -82,10 +82,10 @@ pub(super) fn leader_among(healths: &[Result<Health, Failure>]) -> Option<&Healt
     healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term)
 }
 
-/// If the running replicas with these `healths` lack a majority, returns how many can vote, and the number of all
-/// voters. That is `configured` unless a replica reports it.
+/// If the running replicas with these `healths` lack a majority, returns how many can vote, and the total number of
+/// voters. The total is `configured` unless a replica reports it.
 pub(super) fn lacks_majority(healths: &[Result<Health, Failure>], configured: usize) -> Option<(usize, usize)> {
-    // A removed replica may still count itself, so believe the one that has applied the most.
+    // A removed replica may still count itself, so trust the one that has applied the most.
     let newest =
         healths.iter().flatten().filter(|health| !health.voters.is_empty()).max_by_key(|health| health.applied);
     let voters = newest.map_or(configured, |health| health.voters.len());
@@ -99,7 +99,7 @@ fn may_vote(health: &Result<Health, Failure>) -> bool {
     health.as_ref().map_or(true, |health| !health.isolated && !matches!(health.role, Role::Learner | Role::Joining))
 }
 
-/// The failover that began `term`, from the events of those `replicas` that respond.
+/// The failover that started `term`, from the events of the `replicas` that respond.
 pub async fn failover_to(term: u64, replicas: &[Replica]) -> Option<Failover> {
     find(term, &join_all(replicas.iter().map(Replica::raft)).await)
 }
@@ -111,18 +111,18 @@ fn find(term: u64, views: &[Result<RaftView, Failure>]) -> Option<Failover> {
 /// A step of a failover or a catch-up, as commands print it.
 #[derive(Debug, Clone, Serialize)]
 pub struct Line {
-    /// Milliseconds since the fault or the return.
+    /// Milliseconds since the fault or rejoin.
     after_ms: u64,
     what: String,
 }
 
-/// Describes `steps`, with their times counted from the fault or the return at `since`.
+/// Describes `steps`, with times relative to the fault or rejoin at `since`.
 pub fn lines(steps: &[Step], since: UnixMs) -> Vec<Line> {
     let line = |step: &Step| Line { after_ms: (step.at - since).max(0.0).round() as u64, what: step.to_string() };
     steps.iter().map(line).collect()
 }
 
-/// Formats steps as a table without a final newline.
+/// Formats steps as a table without a trailing newline.
 pub fn text(lines: &[Line]) -> String {
     let row = |Line { after_ms, what }: &Line| {
         format!("{after_ms:>5} ms  {}", wrapped(what, SENTENCE_COLUMNS).replace('\n', "\n          "))

@@ -1,4 +1,4 @@
-//! Turns a failed request into a sentence that says what to do next.
+//! Turns a failed request into an actionable error message.
 
 use bazaar_protocol::{ApiError, ErrorKind};
 
@@ -43,8 +43,8 @@ pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
     format!("cannot connect to {url}: {}", with_hint(&Failure::Untrusted(why.clone())))
 }
 
-/// Suggests what a user of the command line can do about an error of the API. The server's own message cannot do that,
-/// because it is written for all kinds of clients.
+/// Suggests what a CLI user can do about an API error. The server's message cannot, because it is shared by all
+/// clients.
 fn next_step(error: &ApiError) -> Option<String> {
     match error.kind {
         ErrorKind::StockNotFound => Some(format!("list all stocks with {}", hint::quoted("stocks"))),

@@ -1,6 +1,6 @@
 //! The client library, set up with a command's credentials, and the few reads that only commands need.
 //!
-//! A [`Frontend`] sends each request once, so that a command fails quickly. Commands that want retries ask for them.
+//! A [`Frontend`] sends each request once, so that a command fails fast. Retries are opt-in.
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ pub struct CacheCounts {
 }
 
 impl CacheCounts {
-    /// Counts one lookup. `None` stands for a response without `X-Cache`, which is not counted.
+    /// Counts one lookup. `None` means a response without `X-Cache`, which is not counted.
     pub fn count(&mut self, cache: Option<CacheUse>) {
         match cache {
             Some(CacheUse::Hit) => self.hit += 1,
@@ -70,7 +70,7 @@ impl Frontend {
     }
 
     /// Creates a client that can use any of these frontends. `urls` must not be empty, and all must belong to one
-    /// cluster. Fails if a URL is invalid, or if the token would travel to it unprotected.
+    /// cluster. Fails if a URL is invalid, or if the token would be exposed in transit.
     pub(crate) fn any_of(access: Access, urls: &[String]) -> Result<Self> {
         for url in urls {
             if !is_http(url) {
@@ -98,18 +98,18 @@ impl Frontend {
     /// token that is bound to one account.
     pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
         let token = self.get_token().await?;
-        // The frontend describes a caller without a token as a nameless token that may only read.
+        // The frontend reports an anonymous caller as an unnamed, read-only token.
         let is_anonymous = token.name.is_none() && token.scopes == ["read"];
         Ok(!is_anonymous && token.account.is_none())
     }
 
-    /// Whether the token has the scope `manage`.
+    /// Whether the token has the `manage` scope.
     pub async fn may_manage(&self) -> Result<bool, Failure> {
         Ok(self.get_token().await?.scopes.iter().any(|scope| scope == "manage"))
     }
 
     /// Fails if the token does not permit trades. To find that out without trading, this posts an empty order: the
-    /// frontend checks the permission before it looks at the body.
+    /// frontend checks permissions before parsing the body.
     pub async fn must_permit_trades(&self) -> Result<()> {
         // A cluster without TLS has no tokens, so everybody may trade and there is nothing to check.
         if !self.access.connector().is_on() {
@@ -128,13 +128,13 @@ impl Frontend {
         Ok(find_orders(self, None, None, None, 1).await?.first().map_or(0, |order| order.number))
     }
 
-    /// Asks the frontend for the id of its cluster. Returns `None` if the request fails or the cluster has no leader.
+    /// Asks the frontend for its cluster id. Returns `None` if the request fails or the cluster has no leader.
     pub async fn cluster_id(&self) -> Option<String> {
         self.get_leader().await.ok()?.data.cluster_id
     }
 }
 
-/// Makes a client of the library that sends its requests through `caller`, and each of them once.
+/// Creates a library client that sends requests through `caller`, without retries.
 pub(super) fn client(caller: &Caller, urls: &[String]) -> Result<Bazaar> {
     let caller = caller.clone();
     let transport = move |method, url: String| {
@@ -168,8 +168,8 @@ pub async fn find_orders(
         && let Some(page) = pages.next_page(size).await?
     {
         found.extend(page);
-        // If this page had too few orders, the frontend has left some out. More small pages could take many requests,
-        // so ask for the largest size from now on.
+        // A short page means the frontend filtered out some orders. Switch to the maximum page size to save round
+        // trips.
         size = PAGE_ORDERS_MAX;
     }
     found.truncate(limit);
@@ -177,7 +177,7 @@ pub async fn find_orders(
     Ok(found)
 }
 
-/// Whether a text is a valid `http://` or `https://` URL.
+/// Whether a string is a valid `http://` or `https://` URL.
 pub fn is_http(url: &str) -> bool {
     Url::parse(url).is_ok_and(|parsed| matches!(parsed.scheme(), "http" | "https") && parsed.has_host())
 }
@@ -197,7 +197,7 @@ pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
     send(caller.post(url).json(body).timeout(timeout)).await?.json()
 }
 
-/// Sends a request and reads the whole response. The time to look up a new host name does not count for its timeout.
+/// Sends a request and reads the whole response. Resolving a new host name does not count towards the timeout.
 pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
     let (client, request) = request.build_split();
     let request = request?;
@@ -205,8 +205,7 @@ pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Fa
     http::send(RequestBuilder::from_parts(client, request)).await
 }
 
-/// Turns a failed request to the frontend into the error of a command. The error has a message that says what to do
-/// next, and the exit code that fits the failure.
+/// Converts a failed frontend request into a command error with a hint and the matching exit code.
 pub fn explained(frontend: &Frontend, failure: &(impl Clone + Into<Failure>)) -> anyhow::Error {
     let failure = failure.clone().into();
     CliError::caused_by(&failure, sentence(frontend.url(), &failure)).into()

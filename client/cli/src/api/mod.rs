@@ -4,13 +4,14 @@
 //! [`stock_bazaar`] in `client/rust`. This module adds what only the command line needs:
 //!
 //! - [`access`] finds the certificates and the token. [`operator`] reads the token of the operator's bundle.
-//! - [`frontend`] sets the library up with them. Start reading there.
+//! - [`frontend`] configures the library with them. Start reading there.
 //! - [`admin`] has the clients for the replicas and the catalog, which operators use.
-//! - [`election`] asks the replicas what followed a fault, and [`catch_up`] what followed a return.
+//! - [`election`] reports what followed a fault, and [`catch_up`] what followed a rejoin.
 //! - `explain` turns a failure into a message that says what to do next.
 //!
 //! Three rules hold. A token leaves the machine only with TLS, unless the user allows otherwise. A client sends each
-//! request once, so the caller decides whether to retry. And a trade carries an idempotency key, which makes a retry safe.
+//! request once, so the caller decides whether to retry. And a trade carries an idempotency key, which makes a retry
+//! safe.
 
 pub mod access;
 pub mod admin;

@@ -10,28 +10,27 @@ use bazaar_protocol::config::parse_toml;
 use bazaar_runtime::process::start::read_config_file;
 use serde::Deserialize;
 
-/// The name of the file, in the directory of `cluster.toml`.
+/// The file name. The file is stored next to `cluster.toml`.
 pub const OPERATOR_FILE: &str = "operator.toml";
 
-/// The content of `operator.toml`. If that file exists, `bazaar setup` has made the cluster, and so commands can assume
-/// that the host of every replica also runs a frontend.
+/// The contents of `operator.toml`. If the file exists, `bazaar setup` created the cluster, so commands can assume that
+/// every replica host also runs a frontend.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OperatorConfig {
-    /// The token that commands use if the user gives no `--token`.
+    /// The token to use if `--token` is not set.
     pub token: Option<String>,
     /// The addresses and networks, besides the cluster's own hosts, that the firewall lets through to the internal
     /// ports. If the list is empty, no firewall is installed.
     #[serde(default)]
     pub allow: Vec<String>,
-    /// Maps a host as `cluster.toml` names it to the name or address under which clients and operators reach that host.
+    /// Maps each host in `cluster.toml` to the name or address at which clients and operators reach it.
     #[serde(default)]
     pub public: BTreeMap<String, String>,
 }
 
 impl OperatorConfig {
-    /// Reads the `operator.toml` that is in the same directory as `config`. Returns `None` if there is none, and fails if
-    /// it is invalid.
+    /// Reads the `operator.toml` next to `config`. Returns `None` if there is none, and fails if it is invalid.
     pub fn beside(config: &Path) -> Result<Option<Self>> {
         let path = config.with_file_name(OPERATOR_FILE);
         if !path.exists() {

@@ -12,7 +12,7 @@ use crate::output::{
     terminal::{print_json_error, print_note},
 };
 
-/// Words that other tools have for our subcommands, such as `docker compose up`.
+/// Other tools' names for our subcommands, such as `docker compose up`.
 const SYNONYMS: [(&str, &str); 5] =
     [("up", "start"), ("down", "stop"), ("ps", "status"), ("unpause", "resume"), ("partition", "isolate")];
 
@@ -24,8 +24,8 @@ pub(crate) fn parse<A: FromArgMatches>(mut tree: Command) -> A {
     A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error))
 }
 
-/// If the unknown subcommand in `error` exists elsewhere in the `tree`, or under another name, names that command. clap
-/// only suggests a similar spelling at the same level, such as `status` for `start`.
+/// If the unknown subcommand in `error` exists elsewhere in the `tree`, or under another name, suggests that command.
+/// clap only suggests a similar spelling at the same level, such as `status` for `start`.
 fn with_better_tip(mut error: Error, tree: &Command) -> Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let name = SYNONYMS.iter().find(|(other, _)| other == word).map_or(word.as_str(), |(_, ours)| ours);
@@ -49,8 +49,7 @@ fn paths_to(name: &str, command: &Command) -> Vec<String> {
     paths
 }
 
-/// Prints the help or the usage error that clap has produced, and exits. An error is printed as JSON if the user asked
-/// for JSON output.
+/// Prints clap's help or usage error and exits. Errors are printed as JSON if JSON output was requested.
 fn exit_with(error: &Error) -> ! {
     // The standard library's message for text that is not a number is obscure, so replace it with a hint.
     let message = error.to_string().replace("invalid digit found in string", "give a whole number");
@@ -66,7 +65,7 @@ fn exit_with(error: &Error) -> ! {
 }
 
 /// Whether the user asked for JSON output, with `--output` among the `words` of the command line or with the
-/// environment `variable`. This searches the words by hand, because it is needed when clap has rejected them.
+/// environment `variable`. This scans the words manually because it runs after clap has rejected them.
 fn wants_json(words: &[String], variable: Option<&str>) -> bool {
     // Find the value of the last `--output VALUE` or `--output=VALUE`.
     let flag = words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix("--output")? {
@@ -88,15 +87,15 @@ pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
 
 /// Gives one flag its environment variable, unless it has one. The help never shows the value, which may be a token.
 fn with_variable(arg: Arg, path: &[String]) -> Arg {
-    // clap needs names that live forever. The tree is built once or twice per process, so this leaks little.
+    // clap needs `'static` names. The tree is built once or twice per process, so this leaks little.
     let name: &'static str = variable(path, &arg).leak();
     let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
     let arg = arg.hide_env_values(true);
-    // For a flag without a value, let the variable say "off" with 0, false, no, off or an empty string.
+    // Let the variable turn a Boolean flag off with 0, false, no, off or an empty string.
     if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
 }
 
-/// Names the environment variable of a flag. For example, `--frontends` of `bazaar cluster start` has
+/// Returns a flag's environment variable name. For example, `--frontends` of `bazaar cluster start` has
 /// `BAZAAR_CLUSTER_START_FRONTENDS`.
 fn variable(path: &[String], arg: &Arg) -> String {
     let flag = arg.get_long().unwrap_or(arg.get_id().as_str());

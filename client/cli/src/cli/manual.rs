@@ -94,7 +94,7 @@ pub fn man(context: &Context, args: &ManArgs, tree: Command) -> Result<()> {
     Ok(())
 }
 
-/// Makes clap complete the command tree, so that each subcommand has its full name and the global flags.
+/// Finalises the command tree so that each subcommand has its full name and the global flags.
 pub(crate) fn built(tree: Command) -> Command {
     let mut tree = tree.disable_help_subcommand(true);
     tree.build();

@@ -167,7 +167,7 @@ impl Command {
         }
     }
 
-    /// The value of `--data`, if this command controls a local cluster and the user gave that flag.
+    /// The value of `--data`, if this command controls a local cluster and the flag is set.
     fn data(&self) -> Option<&Path> {
         match self {
             Self::Cluster(args) => args.cluster.data.as_deref(),
@@ -177,8 +177,7 @@ impl Command {
         }
     }
 
-    /// Whether the command can create orders while it knows only a frontend's URL. Such a command must not guess that
-    /// URL.
+    /// Whether the command can create orders given only a frontend URL. Such a command must not guess the URL.
     fn trades(&self) -> bool {
         matches!(
             self,
@@ -198,8 +197,7 @@ impl Cli {
     /// Creates the async runtime that suits the command.
     pub fn runtime(&self) -> io::Result<Runtime> {
         if matches!(self.command, Command::Bench(_) | Command::Workload(_) | Command::Sweep(_)) {
-            // These commands need only one thread. With several, their latencies
-            // would include the time that one thread takes to wake another.
+            // These commands need only one thread. With several, their latencies would include cross-thread wakeups.
             Builder::new_current_thread().enable_all().build()
         } else {
             Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()
@@ -216,7 +214,7 @@ pub fn tree() -> clap::Command {
     };
     let codes: Vec<String> = Exit::ALL.iter().map(describe).collect();
     let after = format!("{EXAMPLES}\n\nExit codes:\n{}", codes.join("\n"));
-    // The empty path stands for the top-level command, which has no subcommand name.
+    // The empty path denotes the top-level command, which has no subcommand name.
     let tree = arguments::with_variables(Cli::command(), &[]).after_help(after);
     let template = help_template(&tree);
     tree.help_template(template)
@@ -238,12 +236,12 @@ fn help_template(tree: &clap::Command) -> String {
     text + &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
 }
 
-/// Parses the arguments of the process and runs the command.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     let cli: Cli = arguments::parse(tree());
     let format = cli.global.output;
     let result = cli.runtime().context("cannot start the runtime").and_then(|runtime| runtime.block_on(run(cli)));
-    // Report the command's own error first, and then an error that occurred while writing the output, if any.
+    // Report the command's own error first, then any output error.
     let errors: Vec<anyhow::Error> = result.err().into_iter().chain(output::failure()).collect();
     errors.iter().for_each(|error| terminal::print_error(format, error));
     errors.first().map_or(Exit::Success, Exit::of).into()
@@ -260,7 +258,7 @@ async fn run(cli: Cli) -> Result<()> {
         && context.is_default_url
         && !context.frontend.access().connector().is_on();
     let result = dispatch(context.clone(), cli.command).await;
-    // An error that still contains the failed request has not been explained, so it names no flags.
+    // An error that still contains the failed request has not been explained, so it mentions no flags.
     let request = result.as_ref().err().and_then(|error| error.chain().find_map(|cause| cause.downcast_ref()));
     if let Some(flags) = request.and_then(flags_to_check).filter(|_| context.printer.format == Format::Table) {
         terminal::print_note(flags);

@@ -4,9 +4,9 @@
 //! - [`operations`] sets up, inspects and repairs a cluster.
 //! - [`experiments`] puts a cluster under load or faults. It may use the other two groups, but they do not use it.
 //!
-//! Most commands have the same parts. A struct of arguments is parsed by clap. A function `run` sends the requests and
-//! evaluates the responses. A report holds the result, and is printed as text or as JSON. If something is wrong, `run`
-//! returns an error, which decides the exit code.
+//! Most commands have the same parts. clap parses an argument struct. A `run` function sends the requests and evaluates
+//! the responses. A report holds the result, and is printed as text or as JSON. On failure, `run` returns an error,
+//! which determines the exit code.
 //!
 //! [`trading::account`] is the shortest example: it sends one request, and prints the response.
 
@@ -14,5 +14,5 @@ pub mod experiments;
 pub mod operations;
 pub mod trading;
 
-/// Upper bound of flags that take a waiting time in seconds: one day.
+/// Upper bound for timeout flags, in seconds: one day.
 pub const WAIT_S_MAX: u64 = 86_400;

@@ -1,8 +1,8 @@
 //! The load generator of `bazaar bench`, and of the benchmarks behind our published figures (`tests/bench`).
 //!
-//! It often runs on the same machine as the servers, so CPU time that it uses is taken from what it measures. Each client
-//! therefore keeps one connection, formats JSON as plain text, does not parse successful responses, and never retries.
-//! To check that the responses are correct, use `bazaar workload`.
+//! It often runs on the same machine as the servers, so it competes with them for CPU. Each client therefore keeps one
+//! connection, formats JSON as plain text, does not parse successful responses, and never retries. To check that the
+//! responses are correct, use `bazaar workload`.
 //!
 //! A client sends its next request when it has the response to the last one (a closed loop). That measures peak
 //! throughput. If the server stalls, each client records only one slow request.
@@ -38,12 +38,12 @@ use super::{
     stats::{Errors, per_second},
 };
 
-/// Well above the time for which a frontend retries.
+/// Well above a frontend's retry deadline.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The response to a batch contains this text once for each accepted trade. Counting it is cheaper than parsing the JSON.
 const RECEIPT_MARK: &str = "\"transaction_number\"";
 
-/// The server that is measured.
+/// The server under test.
 #[derive(Debug)]
 pub struct Target {
     /// The name or IP address that the server's certificate must contain.
@@ -56,7 +56,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Describes the server at `url`. `connector` is used only if that begins with `https`.
+    /// Describes the server at `url`. `connector` is used only if the URL starts with `https`.
     ///
     /// # Errors
     /// If the URL has no host, or needs TLS and `connector` has no CA.
@@ -84,9 +84,9 @@ impl Target {
 #[derive(Debug)]
 pub struct Client<'a> {
     target: &'a Target,
-    /// `None` after the connection has broken, or the server has closed it.
+    /// `None` if the connection broke or the server closed it.
     connection: Option<Connection>,
-    /// The stocks of which this client's last trade was a buy.
+    /// The stocks for which this client's last trade was a buy.
     bought: HashSet<StockName>,
 }
 
@@ -111,7 +111,7 @@ impl Client<'_> {
     }
 }
 
-/// Returns the body of a response with the status 200. The error of any other names its status and its kind.
+/// Returns the body of a 200 response. Any other response becomes an error with its status and kind.
 pub fn successful(response: Response<Bytes>) -> Result<Bytes> {
     if response.status() == StatusCode::OK {
         return Ok(response.into_body());
@@ -123,7 +123,7 @@ pub fn successful(response: Response<Bytes>) -> Result<Bytes> {
 /// What the clients send. Each request chooses its stocks at random, and trades one unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Traffic {
-    /// Single trades, and lookups for the rest of 100 percent.
+    /// This percentage of single trades; the rest are lookups.
     Market { trades_percent: u32 },
     /// Batches with this many trades.
     Batches { size: usize },
@@ -133,11 +133,11 @@ pub enum Traffic {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sides {
     OnlyBuys,
-    /// Each client sells what it has bought at its next trade of that stock, so the quantities stay level.
+    /// Each client sells what it bought on its next trade of that stock, so the quantities stay level.
     Alternating,
 }
 
-/// What one turn of a client has achieved.
+/// The outcome of one client turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
     Lookup,
@@ -149,7 +149,7 @@ pub enum Turn {
 }
 
 impl Turn {
-    /// A turn that has made one write.
+    /// A turn that made one write.
     pub const WRITE: Self = Self::Wrote { accepted: 1, rejected: 0 };
 }
 
@@ -193,9 +193,9 @@ impl Traffic {
 pub struct Measurement {
     /// The number of lookups and of accepted writes. Each trade of a batch counts.
     pub operations: u64,
-    /// Of all turns that got a successful response.
+    /// Latencies of all successful turns.
     pub latencies: Latencies,
-    /// Of the lookups alone. Among the trades, a slower lookup would go unnoticed.
+    /// Lookup latencies only. Mixed with trades, a lookup regression would go unnoticed.
     pub lookup_latencies: Latencies,
     pub errors: Errors,
     /// From the first request until the last response.
@@ -227,15 +227,15 @@ impl Measurement {
     }
 }
 
-/// Lets `clients` clients take turns until `duration` is over, and waits for the turns that have begun by then. They all
-/// run on the caller's thread, and connect before the time starts.
+/// Runs `clients` clients for `duration`, then waits for the turns in flight. All clients run on the caller's thread
+/// and connect before the timer starts.
 pub async fn measure(
     target: &Target,
     clients: u64,
     duration: Duration,
     take_turn: impl AsyncFn(&mut Client<'_>) -> Result<Turn>,
 ) -> Measurement {
-    // A client that cannot connect tries again in its first turn, where the error is counted.
+    // A client that cannot connect retries in its first turn, where the error is counted.
     let connect = async |_| Client { target, connection: target.connect().await.ok(), bought: HashSet::new() };
     let clients: Vec<Client<'_>> = (0..clients).map(connect).collect::<FuturesUnordered<_>>().collect().await;
     let results = RefCell::new(Measurement::default());

@@ -9,12 +9,12 @@ use serde::{Serialize, Serializer};
 
 use super::table::{ResultRow, results_table};
 
-/// The highest latency that a histogram can hold: ten minutes. A longer latency is recorded as ten minutes.
+/// The highest recordable latency: ten minutes. Longer ones are clamped.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
 /// The precision of a histogram. With three digits, a reported latency is within 0.1 % of the measured one.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// The maximum number of times that the flag `-n` can repeat a lookup or a trade.
+/// The maximum repeat count (`-n`) for a lookup or trade.
 pub const REPEATS_MAX: u64 = 10_000_000;
 
 /// A histogram of latencies from one microsecond to ten minutes.
@@ -30,18 +30,17 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Adds one latency to the histogram, in microseconds. A latency above ten minutes is recorded as ten minutes.
+    /// Records a latency in microseconds, clamped to ten minutes.
     pub fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// The number of latencies that have been recorded.
+    /// The number of recorded latencies.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// Computes the percentiles, the mean and the maximum. The histogram has microseconds, and the summary
-    /// milliseconds.
+    /// Computes the percentiles, mean and maximum, converting microseconds to milliseconds.
     pub fn summary(&self) -> LatencySummary {
         let at = |quantile: f64| self.0.value_at_quantile(quantile) as f64 / 1_000.0;
         LatencySummary {
@@ -75,7 +74,7 @@ pub struct LatencySummary {
 }
 
 impl ResultRow {
-    /// Adds three cells, with the 50th, 90th and 99th percentile of the latencies in milliseconds.
+    /// Adds three cells: p50, p90 and p99 latency in milliseconds.
     pub fn percentiles(self, latency: &LatencySummary) -> Self {
         self.cell("P50 MS", ms(latency.p50_ms)).cell("P90 MS", ms(latency.p90_ms)).cell("P99 MS", ms(latency.p99_ms))
     }

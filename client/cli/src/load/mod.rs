@@ -19,7 +19,7 @@
 //!   *mismatch*.
 //! - The key of a trade is listed as *undecided* from before the trade is sent until its outcome is known. So the user
 //!   can look up every trade that may have happened, even after interrupting the command.
-//! - The seed determines the random choices of a trader, but not its idempotency keys. A second run makes new orders.
+//! - The seed determines the random choices of a trader, but not its idempotency keys. A second run creates new orders.
 //!
 //! # Example
 //!
@@ -75,9 +75,9 @@ use crate::{
 /// How long [`Load::wait_for_trades`] waits. This is longer than a frontend with default settings holds a trade while
 /// the cluster has no leader.
 const TRADES_TIMEOUT: Duration = Duration::from_secs(30);
-/// A client waits this long after a failed turn, so that it does not flood a server that refuses at once.
+/// Backoff after a failed turn, to avoid flooding a server that rejects requests immediately.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
-/// How often [`Load::wait_for_trades`] looks at the number of acknowledged trades.
+/// How often [`Load::wait_for_trades`] polls the number of acknowledged trades.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the trading clients of a load do, and for how long.
@@ -87,7 +87,7 @@ pub struct Plan {
     pub stocks: Vec<StockName>,
     /// The number of clients, at least 1. Each client sends one request at a time.
     pub clients: u64,
-    /// The number of lookups of all clients together. With `None`, the clients run until the time limit, or until they
+    /// The total number of lookups across all clients. With `None`, the clients run until the time limit, or until they
     /// are stopped.
     pub lookups: Option<u64>,
     /// Probability of a trade after a lookup, from 0 to 1.
@@ -96,19 +96,19 @@ pub struct Plan {
     pub seed: u64,
     /// How long a client waits before its next lookup.
     pub pause: Duration,
-    /// How long after the start of the load a lookup may still begin. `None` means no limit.
+    /// Time limit for starting lookups, from the start of the load. `None` means no limit.
     pub time_limit: Option<Duration>,
     /// How long to retry a request before it counts as failed.
     pub retry_budget: Duration,
     /// A file to which the clients append each acknowledged order.
     pub records: Option<RecordFile>,
-    /// A progress bar, which advances by one step with each lookup.
+    /// A progress bar that advances with each lookup.
     pub progress: Option<ProgressBar>,
-    /// If this is set, the clients use it to print the response to each lookup and trade.
+    /// If set, prints the response to each lookup and trade.
     pub responses: Option<Printer>,
 }
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 #[derive(Debug)]
 struct LoadState {
     frontend: Frontend,
@@ -125,7 +125,7 @@ impl LoadState {
         self.start_ms + self.start.elapsed().as_secs_f64() * 1_000.0
     }
 
-    /// Whether the clients must begin no further lookup, because they were stopped or the time limit has passed.
+    /// Whether the clients must stop sending lookups, because they were stopped or the time limit has passed.
     fn is_over(&self) -> bool {
         self.report.lock().interrupted || self.plan.time_limit.is_some_and(|limit| self.start.elapsed() >= limit)
     }
@@ -136,13 +136,13 @@ impl LoadState {
 pub(crate) struct Load {
     shared: Arc<LoadState>,
     clients: JoinSet<()>,
-    /// The id of the cluster at the start, if the frontend named one. Another id at the end means that the cluster was
+    /// The initial cluster id, if the frontend reported one. A different id at the end means that the cluster was
     /// replaced.
     cluster_id: Option<String>,
 }
 
 impl Load {
-    /// Starts the clients of a plan. Fails if the limit of open files does not allow one connection per client.
+    /// Starts the clients of a plan. Fails if the open file limit does not allow one connection per client.
     pub(crate) async fn start(frontend: &Frontend, plan: Plan) -> Result<Self> {
         assert!(plan.clients > 0 && !plan.stocks.is_empty(), "a load needs clients and stocks");
         open_files::raise_limit(plan.clients)?;
@@ -154,8 +154,8 @@ impl Load {
         Ok(Self { shared, clients, cluster_id })
     }
 
-    /// The wall-clock time, which can be compared with the times in the events of the replicas. The value advances with
-    /// the monotonic clock, so an adjustment of the machine's clock cannot look like a pause in trading.
+    /// The wall-clock time, comparable with replica event timestamps. The value advances with the monotonic clock, so a
+    /// clock adjustment cannot look like a pause in trading.
     pub(crate) fn now_ms(&self) -> UnixMs {
         self.shared.now_ms()
     }
@@ -202,7 +202,7 @@ impl Load {
             report = self.stop() => return Ok((report?, Some(signal))),
             _ = signals.next() => {}
         }
-        // End the clients first. Otherwise one of them could send a trade whose key is not printed.
+        // Stop the clients first. Otherwise one of them could send a trade whose key is not printed.
         self.clients.shutdown().await;
         for key in &self.shared.report.lock().undecided {
             print_note(&undecided_line(key));
@@ -210,8 +210,8 @@ impl Load {
         bail!(CliError::new(Exit::Interrupted, "interrupted before the orders were verified"))
     }
 
-    /// Waits until all clients have ended, and returns their report. A caller may cancel this function and call it
-    /// again, because it takes the report out of the shared state only after its last wait.
+    /// Waits for all clients to finish and returns their report. Cancel safe: the report is taken from the shared state
+    /// only after the last await.
     async fn join(&mut self) -> Result<LoadReport> {
         while let Some(ended) = self.clients.join_next().await {
             ended?;
@@ -222,7 +222,7 @@ impl Load {
         let cluster_id = self.shared.frontend.cluster_id().await;
         let mut report = std::mem::take(&mut *self.shared.report.lock());
         report.elapsed_s = self.shared.start.elapsed().as_secs_f64();
-        // A restore from a backup explains the mismatches, so it comes first among the complaints.
+        // A restore from a backup explains the mismatches, so report it first.
         if let (Some(before), Some(now)) = (&self.cluster_id, cluster_id)
             && *before != now
         {

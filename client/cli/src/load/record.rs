@@ -16,7 +16,7 @@ use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// What a client knows about an order that the cluster has acknowledged.
+/// A client's record of an acknowledged order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub number: u64,
@@ -29,8 +29,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Compares this record with the order that the cluster has stored. Returns a description of the difference for the
-    /// user, or `None` if they agree.
+    /// Compares this record with the stored order. Returns a description of the difference, or `None` if they match.
     pub fn difference(&self, order: &OrderView) -> Option<String> {
         let stored = Self::from(order.clone());
         if stored == *self {
@@ -71,14 +70,14 @@ pub struct RecordFile {
 }
 
 impl RecordFile {
-    /// Opens the file for appending, and creates it if it does not exist.
+    /// Opens the file for appending, creating it if needed.
     pub fn open(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path);
         file.map(|file| Self { file: Mutex::new(file) })
             .with_context(|| format!("cannot open {}; choose another file with --records", path.display()))
     }
 
-    /// Appends a record with a single write, so that concurrent clients and processes do not mix their lines.
+    /// Appends a record with a single write, so that concurrent clients and processes do not interleave their lines.
     pub fn append(&self, record: &Record, cluster_id: Option<String>) -> std::io::Result<()> {
         let mut line = serde_json::to_vec(&SavedOrder { record, cluster_id })?;
         line.push(b'\n');
@@ -89,9 +88,8 @@ impl RecordFile {
 /// Records by order number.
 pub type Records = BTreeMap<u64, Record>;
 
-/// Parses the text of a [`RecordFile`]. Returns the records of the last cluster that the file names, and the id of that
-/// cluster. Records of earlier clusters are dropped, because a cluster that was restored from a backup can give their
-/// order numbers to other orders.
+/// Parses the text of a [`RecordFile`]. Returns the records of the last cluster in the file, and its id. Records of
+/// earlier clusters are dropped, because a cluster that was restored from a backup can reuse their order numbers.
 ///
 /// A killed client can leave an incomplete last line, which is ignored. Any other invalid line is an error, and so are
 /// two different records with the same order number.

@@ -22,13 +22,13 @@ use crate::{
     output::{Report, counted, hint},
 };
 
-/// How many problems a report describes in words. Further problems are only counted.
+/// How many problems a report describes. Further problems are only counted.
 const COMPLAINTS_MAX: usize = 10;
-/// The length of one step of a [`Timeline`].
+/// The bucket width of a [`Timeline`].
 pub const TIMELINE_STEP: Duration = Duration::from_millis(50);
 
-/// Latency over time. The key is the number of a step of [`TIMELINE_STEP`], counted from the start of the load. The
-/// value is the highest latency, in milliseconds, among the requests that ended in that step.
+/// Latency over time, in buckets of [`TIMELINE_STEP`] from the start of the load. Maps each bucket index to the highest
+/// latency, in milliseconds, of the requests that completed in it.
 pub type Timeline = BTreeMap<u128, f64>;
 
 /// The types of request that a trading client sends.
@@ -46,7 +46,7 @@ pub enum Request {
 impl Request {
     pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::OrderRead];
 
-    /// The name of this type of request in tables and charts.
+    /// The name of this request type in tables and charts.
     pub fn name(self) -> &'static str {
         match self {
             Self::Lookup => "lookup",
@@ -59,36 +59,36 @@ impl Request {
 /// The results of all trading clients of one load. This is also the JSON output of `bazaar workload`.
 #[derive(Debug, Default, Serialize)]
 pub struct LoadReport {
-    /// The number of lookups that the plan asked for, or `None` if the plan set no number.
+    /// The planned number of lookups, or `None` if unlimited.
     pub requests: Option<u64>,
-    /// The number of lookups that the clients have made, including failed ones.
+    /// The number of lookups sent, including failed ones.
     pub iterations: u64,
     /// Whether the clients were told to stop, by a signal or by the command that started them.
     pub interrupted: bool,
-    /// How long the load ran, including the verification of the orders at its end.
+    /// How long the load ran, including the final order verification.
     pub elapsed_s: f64,
     pub lookup: RequestStats,
     pub trade: RequestStats,
     pub order_read: RequestStats,
     pub cache: CacheCounts,
-    /// The number of trades that made an order.
+    /// The number of trades that created an order.
     pub accepted: u64,
     /// The number of trades that were rejected because the stock had too few units, or would have had too many. These
     /// are correct results, and do not count as failures.
     pub rejected: u64,
-    /// The number of accepted trades that were acknowledged on a retry, after an earlier attempt had already made the
-    /// order.
+    /// The number of accepted trades that were acknowledged on a retry, after an earlier attempt had already created
+    /// the order.
     pub replayed: u64,
-    /// The number of responses that showed a stock as older than the same client had already seen it.
+    /// The number of responses with an older stock version than the same client had already seen.
     pub stale_reads: u64,
-    /// The number of acknowledged orders that were missing or changed when the clients read them again.
+    /// The number of acknowledged orders that were missing or changed when the clients read them back.
     pub mismatches: u64,
-    /// The number of acknowledged orders that could not be verified, because the request to read them failed.
+    /// The number of acknowledged orders that could not be verified because the read failed.
     pub unread: u64,
     /// Descriptions of the first problems that the clients found, for the user.
     pub complaints: Vec<String>,
     /// The idempotency keys of the trades whose outcome is unknown: those in flight, and those that failed but may have
-    /// made an order.
+    /// created an order.
     pub undecided: BTreeSet<IdempotencyKey>,
     /// The acknowledged orders. Each client adds its orders when it ends.
     #[serde(skip)]
@@ -96,18 +96,18 @@ pub struct LoadReport {
     /// When trades were acknowledged, in ascending order.
     #[serde(skip)]
     pub accepted_at: Vec<UnixMs>,
-    /// Latency over time, for each type of request that was sent.
+    /// Latency over time, for each request type that was sent.
     #[serde(skip)]
     pub timelines: BTreeMap<Request, Timeline>,
 }
 
-/// The line that tells the user how to find out whether the trade with this key happened.
+/// The hint for looking up the outcome of the trade with this key.
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
     format!("outcome of a trade unknown; look it up with: {}", hint::command("order").arguments(format!("--key {key}")))
 }
 
 impl LoadReport {
-    /// The counts and latencies of one type of request.
+    /// The counts and latencies of one request type.
     pub fn stats(&self, request: Request) -> &RequestStats {
         match request {
             Request::Lookup => &self.lookup,
@@ -116,7 +116,7 @@ impl LoadReport {
         }
     }
 
-    /// The counts and latencies of one type of request, for updating them.
+    /// Mutable access to the counts and latencies of one request type.
     fn stats_mut(&mut self, request: Request) -> &mut RequestStats {
         match request {
             Request::Lookup => &mut self.lookup,
@@ -136,7 +136,7 @@ impl LoadReport {
         *slowest_ms = slowest_ms.max(sent.elapsed.as_secs_f64() * 1_000.0);
     }
 
-    /// Counts a request as failed, and notes the reason for the user.
+    /// Counts a failed request and records the reason.
     pub(super) fn fail(&mut self, request: Request, complaint: String) {
         self.stats_mut(request).failed += 1;
         self.complain(complaint);
@@ -147,15 +147,15 @@ impl LoadReport {
         self.lookup.failed + self.trade.failed
     }
 
-    /// Notes the description of a problem, unless the report already has [`COMPLAINTS_MAX`] of them.
+    /// Records a problem, unless the report already has [`COMPLAINTS_MAX`] of them.
     pub(super) fn complain(&mut self, complaint: String) {
         if self.complaints.len() < COMPLAINTS_MAX {
             self.complaints.push(complaint);
         }
     }
 
-    /// Finds the longest pause between two consecutive acknowledged trades, and returns when it began and ended. Only
-    /// pauses that overlap `period` count. Returns `None` if there is no such pause.
+    /// Finds the longest pause between two consecutive acknowledged trades, and returns its start and end. Only pauses
+    /// that overlap `period` count. Returns `None` if there is no such pause.
     pub fn longest_pause(&self, period: RangeInclusive<UnixMs>) -> Option<(UnixMs, UnixMs)> {
         let length = |(begin, end): &(UnixMs, UnixMs)| end - begin;
         let pauses = self.accepted_at.windows(2).map(|pair| (pair[0], pair[1]));

@@ -14,7 +14,7 @@ pub type Errors = BTreeMap<String, u64>;
 pub struct RequestStats {
     /// The number of requests that have a latency. A request counts once, however often it was retried.
     pub count: u64,
-    /// The number of failures. A request that succeeds when it is retried is not a failure.
+    /// The number of failures. A request that succeeds on retry is not a failure.
     pub failed: u64,
     /// The number of retries.
     pub retries: u64,
@@ -24,15 +24,15 @@ pub struct RequestStats {
 }
 
 impl RequestStats {
-    /// Counts a request that has ended, whether or not the request succeeded.
+    /// Counts a completed request, successful or not.
     pub fn record(&mut self, latency: Duration) {
         self.count += 1;
         self.latencies.record(latency);
     }
 }
 
-/// The rate of `count` events in `elapsed_s` seconds. A time below a millisecond counts as one millisecond, so that the
-/// result is always finite.
+/// The rate of `count` events in `elapsed_s` seconds. The time is clamped to at least 1 ms so that the result is always
+/// finite.
 pub fn per_second(count: u64, elapsed_s: f64) -> f64 {
     count as f64 / elapsed_s.max(0.001)
 }

@@ -1,8 +1,8 @@
-//! The tables in which the commands print their measurements.
+//! Tables of measurements.
 
 use crate::output::{table, table_text};
 
-/// One row of a table of measurements. Each cell is added together with the heading of its column.
+/// One row of a table of measurements. Each cell is added with its column heading.
 #[derive(Debug, Default)]
 pub struct ResultRow {
     headings: Vec<&'static str>,
@@ -10,7 +10,7 @@ pub struct ResultRow {
 }
 
 impl ResultRow {
-    /// Adds a cell at the right end of the row.
+    /// Appends a cell to the row.
     pub fn cell(mut self, heading: &'static str, value: impl ToString) -> Self {
         self.headings.push(heading);
         self.cells.push(value.to_string());

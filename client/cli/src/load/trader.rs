@@ -15,25 +15,24 @@ use crate::output::exit::with_hint;
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
 const TRADE_QUANTITY_MAX: u64 = 10;
-/// A large odd number. The seed of a plan is multiplied by this number before the number of a client is added, so that
-/// client 1 with seed 1 does not make the same choices as client 0 with seed 2.
+/// A large odd number. The plan's seed is multiplied by it before the client index is added, so that client 1 with seed
+/// 1 does not make the same choices as client 0 with seed 2.
 const SEED_SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A client that looks up a random stock in each turn, perhaps trades that stock, and verifies the responses.
 pub(super) struct Trader {
     shared: Arc<LoadState>,
-    /// The number of this client, from 0.
+    /// The zero-based client index.
     client: u64,
-    /// The source of all choices. It depends only on the seed of the plan and the number of the client.
+    /// The RNG for all choices, seeded only from the plan's seed and the client index.
     random: StdRng,
     /// A random part of all idempotency keys of this client. It does not depend on the seed, because a second run with
     /// the same seed would otherwise only replay the trades of the first.
     key_id: u128,
-    /// The lookups of a plan are numbered from 0, and dealt to the clients in turn. This is the next one of this
-    /// client.
+    /// The index of this client's next lookup. Lookups are numbered from 0 and assigned round-robin.
     next_lookup: u64,
     versions: VersionsSeen,
-    /// The orders that this client has made, to be read again at the end.
+    /// The orders this client created, to be read back at the end.
     acknowledged: Vec<Record>,
 }
 
@@ -60,8 +59,8 @@ impl Trader {
         available.is_some()
     }
 
-    /// Creates the client with the number `client`, counted from 0. Its random choices follow from that number and the
-    /// plan's seed.
+    /// Creates the client with the zero-based index `client`. The index and the plan's seed determine its random
+    /// choices.
     pub(super) fn new(shared: Arc<LoadState>, client: u64) -> Self {
         let seed = shared.plan.seed.wrapping_mul(SEED_SPREAD).wrapping_add(client);
         Self {
@@ -147,8 +146,8 @@ impl Trader {
                 report.replayed += u64::from(replayed);
                 // The time is read under the lock, so the times of all clients are in ascending order.
                 report.accepted_at.push(self.shared.now_ms());
-                // Record the trade as it was sent. If the server stored a different trade, a copy of its response
-                // would match the stored order and hide the mistake.
+                // Record the trade as it was sent. If the server stored a different trade, a copy of its response would
+                // match the stored order and hide the bug.
                 let record = Record { key, name: body.name, side: body.side, quantity: body.quantity, ..order.into() };
                 if !self.versions.trade(record.name, record.stock_version) {
                     report.stale_reads += 1;
@@ -172,7 +171,7 @@ impl Trader {
         }
     }
 
-    /// Prints one line about a response, if the plan asks for that. `describe` words a successful response.
+    /// Prints one line about a response if the plan asks for it. `describe` formats a successful response.
     fn show<T>(&self, sent: &Attempted<T>, describe: impl FnOnce(&T) -> String) {
         let Some(printer) = self.shared.plan.responses else { return };
         let response = sent.result.as_ref().map_or_else(|failure| format!("failed: {failure}"), describe);
@@ -181,9 +180,8 @@ impl Trader {
         printer.narrate(&format!("{at_s:5.1} s  client {}  {response} ({took_ms:.1} ms)", self.client + 1));
     }
 
-    /// Reads all acknowledged orders of this client again, and counts those that are missing, changed or unreadable. If
-    /// the cluster gave one order number to two trades, this finds that too, because the stored order has the key of
-    /// only one of the trades.
+    /// Reads back this client's acknowledged orders and counts those that are missing, changed or unreadable. This also
+    /// detects an order number assigned to two trades, because the stored order has only one of their keys.
     async fn verify_orders(&self) {
         let mut budget = self.shared.plan.retry_budget;
         for record in &self.acknowledged {
@@ -196,8 +194,8 @@ impl Trader {
                     Some(format!("an acknowledged order is missing: {record}"))
                 }
                 Err(failure) => {
-                    // The read has failed in spite of retries, so the service is probably down. Read the remaining
-                    // orders without retries, which would take too long.
+                    // The read failed despite retries, so the service is probably down. Read the remaining orders
+                    // without retries, which would take too long.
                     budget = Duration::ZERO;
                     report.unread += 1;
                     report.fail(Request::OrderRead, format!("cannot read order {}: {failure}", record.number));
@@ -227,9 +225,9 @@ impl VersionsSeen {
         is_fresh
     }
 
-    /// Records the version that a trade of this client gave a stock. Returns false unless that version is higher than
-    /// every version of the stock that the client has seen. The rule also holds for a retried trade, because the client
-    /// sends nothing else between the attempts.
+    /// Records the version produced by this client's trade. Returns false unless that version is higher than every
+    /// version of the stock that the client has seen. The rule also holds for a retried trade, because the client sends
+    /// nothing else between the attempts.
     fn trade(&mut self, name: StockName, version: u64) -> bool {
         let highest = self.0.entry(name).or_default();
         let is_fresh = version > *highest;

@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result};
 use super::ClusterDirectory;
 use crate::{api::access::AccessArgs, output::hint::path_word};
 
-/// The file with the token itself.
+/// The file containing the plaintext token.
 pub(crate) const TOKEN_FILE: &str = "client.token";
-/// The file with the hash of the token, which the servers read.
+/// The file containing the token hash, which the servers read.
 pub(crate) const TOKENS_FILE: &str = "tokens.toml";
-/// The shell script that sets the environment variables through which `bazaar` finds these credentials.
+/// The shell script that exports these credentials for `bazaar`.
 pub(crate) const VARIABLES_FILE: &str = "env";
 
 /// The directory with the certificates and the token of a secure local cluster.
@@ -31,7 +31,7 @@ impl Credentials {
         format!(". {}", path_word(&self.0.join(VARIABLES_FILE)))
     }
 
-    /// The path of the file `name` in the directory of the credentials, as text for a command line.
+    /// The path of `name` in the credentials directory, as a command-line string.
     fn file(&self, name: &str) -> String {
         self.0.join(name).to_string_lossy().into_owned()
     }
@@ -48,7 +48,7 @@ impl Credentials {
         files.into_iter().flat_map(|(flag, file)| [flag.into(), self.file(file).into()])
     }
 
-    /// The operator's certificate and the token, as if the user had given them as flags.
+    /// The operator's certificate and the token, as if passed as flags.
     pub(crate) fn access(&self) -> Result<AccessArgs> {
         let file = self.file(TOKEN_FILE);
         let token = fs::read_to_string(&file).with_context(|| format!("cannot read the token in {file}"))?;

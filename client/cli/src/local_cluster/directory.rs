@@ -30,7 +30,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const TOKEN_FILE: &str = "playground-token";
 /// The file that records the number of frontends at the last start.
 const FRONTENDS_FILE: &str = "frontends";
-/// The file with which a replica marks its data as corrupt.
+/// The marker file that a replica writes when its data is corrupt.
 const CORRUPTION_NOTE: &str = "CORRUPT";
 /// The directory with the certificates and the token that `--secure` creates.
 const CREDENTIALS_DIRECTORY: &str = "cluster-credentials";
@@ -43,8 +43,7 @@ pub(crate) struct ClusterDirectory {
 }
 
 impl ClusterDirectory {
-    /// Refers to the data directory at `path`. It need not exist, because processes may still run after their directory
-    /// was deleted.
+    /// Refers to the data directory at `path`. It need not exist, because processes may outlive their directory.
     pub(crate) fn at(path: &Path) -> Self {
         Self { path: resolved(path) }
     }
@@ -70,8 +69,8 @@ impl ClusterDirectory {
     /// Lists the subdirectories in which replicas and the catalog have stored data, including those of replaced
     /// replicas.
     ///
-    /// A directory counts only if it has a file that our servers write. Its name is no proof: after `--data .` in a
-    /// checkout, the directory `catalog` has source code.
+    /// A directory counts only if it has a file that our servers write. Its name is not enough: after `--data .` in a
+    /// checkout, the `catalog` directory contains source code.
     pub(crate) fn data_directories(&self) -> Result<Vec<PathBuf>> {
         let mut directories = Vec::new();
         for (path, _, extension) in named_after_processes(&self.path)? {
@@ -84,7 +83,7 @@ impl ClusterDirectory {
         Ok(directories)
     }
 
-    /// Deletes the file `CORRUPT` from each data directory that contains nothing else.
+    /// Deletes the `CORRUPT` file from each data directory that contains nothing else.
     ///
     /// If a user deletes the data of a running cluster with `rm -r`, a replica may notice and write that file after
     /// `rm` has passed. The file would then make a new replica look corrupt.
@@ -97,8 +96,8 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Deletes everything that the cluster has stored, and returns the number of deleted files and directories. Other files
-    /// stay, such as a user's backups. The caller must hold the lock, and must have stopped all processes.
+    /// Deletes everything that the cluster has stored, and returns the number of deleted files and directories. Other
+    /// files stay, such as a user's backups. The caller must hold the lock, and must have stopped all processes.
     pub(crate) fn clear(&self) -> Result<usize> {
         let mut directories = self.data_directories()?;
         for path in &directories {
@@ -131,7 +130,7 @@ impl ClusterDirectory {
         self.path.join(CREDENTIALS_DIRECTORY)
     }
 
-    /// Opens the file on which commands take the cluster's lock, and creates it if necessary. This does not lock it.
+    /// Opens the cluster's lock file, creating it if needed. Does not acquire the lock.
     fn lock_file(&self) -> Result<File> {
         let path = self.path.join("run/lock");
         let file = File::options().create(true).write(true).truncate(false).mode(0o600).open(path);
@@ -143,8 +142,8 @@ impl ClusterDirectory {
         Ok(matches!(self.lock_file()?.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
-    /// Takes the lock that keeps other commands from changing the cluster, waiting up to a minute for it. Dropping the
-    /// returned file releases the lock. Child processes do not inherit it.
+    /// Acquires the lock that keeps other commands from changing the cluster, waiting up to a minute for it. Dropping
+    /// the returned file releases the lock. Child processes do not inherit it.
     pub(crate) async fn lock(&self) -> Result<File> {
         let file = self.lock_file()?;
         let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -168,7 +167,7 @@ impl ClusterDirectory {
         }
     }
 
-    /// The file with the pid of a process. Scripts read it, and it saves us a search through all processes.
+    /// A process's pid file. Scripts read it, and it avoids a scan of all processes.
     fn pid_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.pid"))
     }
@@ -183,25 +182,24 @@ impl ClusterDirectory {
         self.path.join(name.to_string())
     }
 
-    /// The pid with which a process was last started. It may have been reused since.
+    /// A process's last recorded pid, which may have been reused since.
     pub(crate) fn last_pid(&self, name: Name) -> Option<u32> {
         fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
     }
 
-    /// Whether `process` is a server of the cluster in this data directory. That is so in two cases. Either the process
-    /// was started with this directory's path, even if the directory has been deleted since. Or the directory in which
-    /// the process was started has been renamed to this path.
+    /// Whether `process` belongs to this data directory: either it was started with this path (even if the directory
+    /// has since been deleted), or its original directory was renamed to this path.
     fn owns(&self, process: &Running) -> bool {
         let Running { pid, label } = process;
         // A renamed directory keeps its inode number, whereas a copy gets a new one. So a copy does not own the
-        // processes of the original. The pid file must also name the process, because inode numbers are reused.
+        // processes of the original. The pid file must also match the process, because inode numbers are reused.
         let is_same_directory = || fs::metadata(&self.path).is_ok_and(|own| own.ino() == label.data_inode);
         label.data == self.path || (is_same_directory() && self.last_pid(label.name) == Some(*pid))
     }
 
-    /// Finds the process of this name, which may be paused. Returns `None` if there is none.
+    /// Finds a process by name, even if paused. Returns `None` if there is none.
     pub(crate) fn running(&self, name: Name) -> Result<Option<Running>> {
-        // Try the pid file first, which is fast. If it is missing or out of date, search all processes.
+        // Fast path: try the pid file. If it is missing or stale, scan all processes.
         if let Some(pid) = self.last_pid(name)
             && let Some(process) = Running::find(pid)?
             && self.owns(&process)
@@ -218,12 +216,12 @@ impl ClusterDirectory {
         Ok(own.map(|process| (process.label.name, process)).collect())
     }
 
-    /// Records that a process has started: writes its pid file, and notes which configuration file it uses.
+    /// Writes a new process's pid file and records which configuration file it uses.
     pub(crate) fn note_started(&self, name: Name, pid: u32, config: &Path) -> Result<()> {
         self.forget_leader(name);
         self.write(&self.pid_file(name), &format!("{pid}\n"))?;
-        // Note the configuration's path relative to the data directory's parent if possible, so that the note stays
-        // right when both are moved together.
+        // Store the configuration path relative to the data directory's parent if possible, so that it stays valid when
+        // both are moved together.
         let relative = self.path.parent().and_then(|parent| config.strip_prefix(parent).ok());
         self.write(&self.path.join(CONFIG_NOTE), &relative.unwrap_or(config).to_string_lossy())
     }
@@ -231,15 +229,15 @@ impl ClusterDirectory {
     /// Stops a process and removes its pid file. The caller must hold the lock.
     pub(crate) async fn stop(&self, process: &Running) -> Result<()> {
         process.stop().await?;
-        // Another command may have started a new process of this name meanwhile. Remove the pid file only if it still
-        // names the stopped process.
+        // Another command may have started a new process with this name meanwhile. Remove the pid file only if it still
+        // refers to the stopped process.
         if self.last_pid(process.label.name) == Some(process.pid) {
             let _ = fs::remove_file(self.pid_file(process.label.name));
         }
         Ok(())
     }
 
-    /// Stops all processes, and returns their number.
+    /// Stops all processes and returns the count.
     pub(crate) async fn stop_all(&self) -> Result<usize> {
         let running = self.all_running()?;
         for process in running.values().rev() {
@@ -248,7 +246,7 @@ impl ClusterDirectory {
         Ok(running.len())
     }
 
-    /// The file whose existence records that the user took this replica down while it was the leader.
+    /// The marker file that records that the user took this replica down while it was the leader.
     fn leader_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.leader"))
     }
@@ -262,13 +260,13 @@ impl ClusterDirectory {
         let _ = File::create(self.leader_file(name));
     }
 
-    /// The time at which the user took this replica down under the name `leader`. Returns `None` if that has not
-    /// happened, or if the replica has since been restarted or resumed.
+    /// When the user took this replica down as `leader`. Returns `None` if that has not happened, or if the replica has
+    /// since been restarted or resumed.
     pub(crate) fn left_as_leader(&self, name: Name) -> Option<SystemTime> {
         fs::metadata(self.leader_file(name)).and_then(|file| file.modified()).ok()
     }
 
-    /// Removes the record of [`Self::note_leader`], because the replica runs again.
+    /// Clears the [`Self::note_leader`] marker once the replica is running again.
     pub(crate) fn forget_leader(&self, name: Name) {
         let _ = fs::remove_file(self.leader_file(name));
     }
@@ -299,7 +297,7 @@ impl ClusterDirectory {
         if self.is_bootstrapped() { Ok(()) } else { self.write(&self.path.join(BOOTSTRAPPED_FILE), "") }
     }
 
-    /// Chooses a random id for a new cluster and stores it. Does nothing if the cluster has one already.
+    /// Generates and stores a random cluster id. A no-op if the cluster already has one.
     pub(crate) fn choose_cluster_id(&self) -> Result<()> {
         let file = self.path.join(CLUSTER_ID_FILE);
         if self.is_bootstrapped() || file.exists() {
@@ -354,8 +352,8 @@ impl ClusterDirectory {
     }
 }
 
-/// The error for a file of the cluster that cannot be read or written. The usual cause is that another user has started
-/// the cluster.
+/// The error for a cluster file that cannot be read or written. The usual cause is that another user started the
+/// cluster.
 fn not_owner(path: &Path, action: &str, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot {action} {}: {error}; run this as the user who started the cluster", path.display())
 }

@@ -11,7 +11,7 @@ use crate::{
     output::terminal::{interruptible, print_note},
 };
 
-/// Marks the error of a failed attempt to undo the fault of this replica.
+/// Error context for a failed attempt to restore this replica.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot restore replica {0}")]
 struct NotRestored(ReplicaId);
@@ -21,12 +21,12 @@ struct NotRestored(ReplicaId);
 #[derive(Debug)]
 pub struct FaultGuard {
     cluster: LocalCluster,
-    /// The replicas that have a fault, each with the command that restores it.
+    /// The faulted replicas, each with the command that restores it.
     faults: Mutex<BTreeMap<ReplicaId, Verb>>,
 }
 
 impl FaultGuard {
-    /// Creates a guard for a cluster in which no fault has been injected yet.
+    /// Creates a guard with no faults injected.
     pub fn new(cluster: LocalCluster) -> Self {
         Self { cluster, faults: Mutex::default() }
     }
@@ -42,7 +42,7 @@ impl FaultGuard {
             Verb::Isolate => Verb::Heal,
             _ => Verb::Restart,
         };
-        // Record the remedy before causing the fault, so that the replica is also restored if the command is
+        // Record the undo action before injecting the fault, so that the replica is also restored if the command is
         // interrupted in between.
         self.faults.lock().insert(replica, remedy);
         self.cluster.act(fault, Name::Replica(replica)).await
@@ -63,7 +63,7 @@ impl FaultGuard {
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
-            // The work has itself failed to restore a replica, so its error would only repeat the new one.
+            // The work itself failed to restore a replica, so its error would duplicate the new one.
             (Err(first), Err(error)) if first.is::<NotRestored>() => Err(error),
             (Err(first), Err(error)) => bail!("{first:#}; {error:#}"),
         }

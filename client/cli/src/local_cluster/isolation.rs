@@ -24,7 +24,7 @@ use crate::{
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl LocalCluster {
-    /// Cuts a replica off from the others.
+    /// Isolates a replica from its peers.
     pub(super) async fn isolate(&self, process: &Running) -> Result<Outcome> {
         let name = process.label.name;
         ensure!(!process.is_paused()?, self.paused(name));
@@ -53,7 +53,7 @@ impl LocalCluster {
         Ok(Outcome { message: format!("isolated {name} from the other replicas"), at, returned: Vec::new() })
     }
 
-    /// Ends the isolation of all replicas.
+    /// Reconnects all isolated replicas.
     pub(crate) async fn heal(&self) -> Result<Outcome> {
         let returned = self.isolated().await?;
         let at = election::now();
@@ -66,13 +66,13 @@ impl LocalCluster {
         Ok(Outcome { message, at, returned })
     }
 
-    /// Ends the isolation of one replica. Returns a message for the user, or `None` if the replica was not isolated.
+    /// Reconnects one replica. Returns a message for the user, or `None` if the replica was not isolated.
     async fn heal_replica(&self, process: &Running) -> Result<Option<String>> {
         let name = process.label.name;
-        // A paused replica cannot be asked, so send the signal anyway. The replica handles it when it is resumed.
+        // A paused replica cannot be queried, so send the signal anyway. The replica handles it when it is resumed.
         if process.is_paused()? {
             process.heal()?;
-            return Ok(Some(format!("{name} is paused; when it is resumed, it is not isolated")));
+            return Ok(Some(format!("{name} is paused; it will reconnect when resumed")));
         }
         let Some(replica) = self.client_of(process) else { return Ok(None) };
         match replica.health().await {
@@ -101,14 +101,14 @@ impl LocalCluster {
         self.client_of(process)?.health().await.ok()
     }
 
-    /// Waits until a signalled replica reports a health that `is_reached`.
+    /// Waits until a signalled replica's health satisfies `is_reached`.
     async fn wait_for(&self, process: &Running, is_reached: fn(&Health) -> bool) -> Result<()> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while !self.health_of(process).await.as_ref().is_some_and(is_reached) {
             let name = process.label.name;
             ensure!(
                 Instant::now() < deadline,
-                "{name} does not react to the signal; see: {}",
+                "{name} did not react to the signal; see: {}",
                 hint::command("cluster status")
             );
             sleep(PAUSE).await;

@@ -11,7 +11,7 @@
 //!   process's name, its data directory and its configuration.
 //! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
 //! - `directory` manages the data directory, with its logs, pid files and lock.
-//! - `names` names the processes, their listeners and the actions, and `programs` runs the server binaries.
+//! - `names` defines the processes, their listeners and the actions, and `programs` runs the server binaries.
 //! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
 //! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
 //!
@@ -25,8 +25,8 @@
 //!
 //! # An example
 //!
-//! `bazaar cluster kill leader` lists the processes whose labels name this data directory, and asks the replicas among
-//! them who leads. Say that is replica 3. The command records this, sends SIGKILL, and waits until the process has
+//! `bazaar cluster kill leader` lists the processes whose labels match this data directory, and asks the replicas among
+//! them for the leader. Say that is replica 3. The command records this, sends SIGKILL, and waits until the process has
 //! exited. The other replicas elect a new leader. `bazaar cluster restart leader` then finds the record, and so starts
 //! replica 3 again and leaves the new leader alone.
 //!
@@ -83,14 +83,14 @@ use crate::{
     },
 };
 
-/// How long a process may take to become ready after its start.
+/// Timeout for a newly started process to become ready.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to look for a leader. After a failure there is none for a moment.
+/// How long to wait for a leader. There is briefly none after a failure.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a corrupt replica gets to start repairing itself. After that, a command stops waiting for it and tells the
 /// user.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two polls of a process.
+/// The interval between polls of a process.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
 /// Selects a cluster on this machine.
@@ -115,7 +115,7 @@ impl LocalArgs {
             && let Some(other) = config_of(&data).filter(|other| resolved(other) != resolved(&config))
         {
             let why = format!(
-                "the cluster in {} was started with {}, not with {}; name the directory that you mean with --data",
+                "the cluster in {} was started with {}, not with {}; select a directory with --data",
                 data.display(),
                 other.display(),
                 config.display()
@@ -133,7 +133,7 @@ impl LocalArgs {
             let data = cluster.data().display();
             let why = match running_data(context) {
                 Some(other) => {
-                    format!("no cluster in {data}; for the one that runs, add --data {}", hint::path_word(&other))
+                    format!("no cluster in {data}; for the running cluster, add --data {}", hint::path_word(&other))
                 }
                 None if !hint::is_local() => format!(
                     "no cluster in {data}; this command is for a local cluster, so control an installed one {}",
@@ -150,14 +150,14 @@ impl LocalArgs {
     }
 }
 
-/// What [`LocalCluster::act`] has done.
+/// The result of [`LocalCluster::act`].
 #[derive(Debug)]
 pub struct Outcome {
-    /// For the user.
+    /// A user-facing message.
     pub message: String,
-    /// When the process got its signal.
+    /// When the process was signalled.
     pub at: UnixMs,
-    /// The replicas that were brought back, and now catch up.
+    /// The replicas that rejoined and are now catching up.
     pub returned: Vec<ReplicaId>,
 }
 
@@ -181,8 +181,8 @@ impl LocalCluster {
         Ok(Self { context: self.context.connected(access)?, directory: self.directory.clone() })
     }
 
-    /// Fails if processes still run although their data directory was deleted or moved. A start would otherwise mix
-    /// these processes with a new cluster.
+    /// Fails if processes are still running after their data directory was deleted or moved. A start would otherwise
+    /// mix these processes with a new cluster.
     pub(crate) fn must_have_its_data(&self) -> Result<()> {
         let mut left = self.directory.all_running()?;
         left.retain(|name, process| {
@@ -193,7 +193,7 @@ impl LocalCluster {
         }
         let left: Vec<String> = left.iter().map(|(name, process)| format!("{name} (pid {})", process.pid)).collect();
         bail!(
-            "{} was deleted or moved, but its processes still run: {}; stop them with: {}",
+            "{} was deleted or moved, but its processes are still running: {}; stop them with: {}",
             self.data().display(),
             left.join(", "),
             hint::command("cluster stop")
@@ -237,7 +237,7 @@ impl LocalCluster {
         format!("{name} is paused; resume it with: {}", command_line(Verb::Resume, name))
     }
 
-    /// Fails unless each of these replicas runs in this data directory and is not paused.
+    /// Fails unless each of these replicas is running in this data directory and is not paused.
     pub fn must_run_all(&self, replicas: &[Replica]) -> Result<()> {
         match self.not_running(replicas.iter().map(|replica| replica.id))?.into_iter().next() {
             Some(reason) => bail!(CliError::new(Exit::Unavailable, reason)),
@@ -245,7 +245,7 @@ impl LocalCluster {
         }
     }
 
-    /// Turns a target into the name of a process. For `leader`, this asks the replicas who leads now.
+    /// Resolves a target to a process name. For `leader`, queries the replicas.
     pub(crate) async fn resolve(&self, target: Target) -> Result<Name> {
         match target {
             Target::Process(name) => Ok(name),
@@ -253,10 +253,10 @@ impl LocalCluster {
         }
     }
 
-    /// Decides which process the user means with a command such as `kill leader`.
+    /// Resolves the target of a command such as `kill leader`.
     ///
-    /// Usually `leader` is the replica that leads now. But `resume leader` and `restart leader` mean the replica that
-    /// the user last paused, killed or stopped as `leader`, although another one has been elected since.
+    /// Usually `leader` is the current leader. But `resume leader` and `restart leader` mean the replica that the user
+    /// last paused, killed or stopped as `leader`, although another one has been elected since.
     pub(crate) async fn resolve_for(&self, verb: Verb, target: Target) -> Result<Name> {
         if let Target::Process(name) = target {
             return Ok(name);
@@ -269,7 +269,7 @@ impl LocalCluster {
             self.directory.note_leader(name);
             return Ok(name);
         }
-        // The replicas that do not run, each with the verb that brings it back.
+        // The replicas that are down, each with the verb that brings it back.
         let mut away = Vec::new();
         for name in self.context.cluster()?.replicas.iter().map(|replica| Name::Replica(replica.id)) {
             match self.directory.running(name)? {
@@ -288,7 +288,7 @@ impl LocalCluster {
         // current leader instead could cost the cluster its majority.
         if let Some(&(name, undo)) = away.first() {
             let why = format!(
-                "{name} is stopped or paused, so 'leader' could mean it or the current leader; name a replica, for example: {}",
+                "{name} is stopped or paused, so 'leader' could mean it or the current leader; specify a replica, for example: {}",
                 command_line(undo, name)
             );
             bail!(CliError::new(Exit::Usage, why));
@@ -302,8 +302,8 @@ impl LocalCluster {
         let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while !replicas.is_empty() && Instant::now() < deadline {
-            // Ask all replicas at once and take the first leader, because a request to a paused one ends only by
-            // timeout.
+            // Query all replicas concurrently and take the first leader, because a request to a paused one hangs until
+            // it times out.
             let requests = replicas.iter().map(|replica| {
                 Box::pin(async move {
                     replica
@@ -322,7 +322,7 @@ impl LocalCluster {
         bail!(CliError::new(Exit::Unavailable, format!("there is no leader; see: {}", hint::command("cluster status"))))
     }
 
-    /// Waits until the replicas have dealt with the loss of `victim` at the time `since`, and returns what they did.
+    /// Waits for the replicas to react to the loss of `victim` at `since` and returns the outcome.
     pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<Aftermath> {
         let mut survivors = self.responsive_replicas()?;
         survivors.retain(|replica| Name::Replica(replica.id) != victim);
@@ -383,7 +383,7 @@ impl LocalCluster {
         let mut has_returned = verb == Verb::Restart;
         let message: Result<String> = match (verb, process) {
             (Verb::Isolate, _) if !matches!(name, Name::Replica(_)) => {
-                bail!(CliError::new(Exit::Usage, "only a replica can be isolated; name its number, or leader"))
+                bail!(CliError::new(Exit::Usage, "only a replica can be isolated; specify its number, or leader"))
             }
             (Verb::Isolate, Some(process)) => return self.connected()?.isolate(&process).await,
             (Verb::Heal, _) => return self.connected()?.heal().await,
@@ -392,8 +392,8 @@ impl LocalCluster {
                 Ok(format!("restarted {name}"))
             }
             (Verb::Stop, None) => Ok(format!("{name} is not running; nothing changed")),
-            // This is an error, because a user or script that wanted to cause or end a fault must learn that nothing
-            // has happened.
+            // This is an error, because a user or script that meant to inject or clear a fault must know that nothing
+            // happened.
             (Verb::Kill | Verb::Pause | Verb::Resume | Verb::Isolate, None) => {
                 let restart = command_line(Verb::Restart, name);
                 bail!("{name} is not running in {}; start it with: {restart}", self.data().display())
@@ -415,8 +415,8 @@ impl LocalCluster {
             }
             (Verb::Resume, Some(process)) => {
                 has_returned = process.is_paused()?;
-                // Send SIGCONT even if the process seems to run: the SIGSTOP of an interrupted `pause` may not have
-                // taken effect yet.
+                // Send SIGCONT even if the process seems to be running: the SIGSTOP of an interrupted `pause` may not
+                // have taken effect yet.
                 process.resume().await?;
                 self.directory.forget_leader(name);
                 Ok(if has_returned {
@@ -430,8 +430,8 @@ impl LocalCluster {
         Ok(Outcome { message: message?, at, returned })
     }
 
-    /// Stops a process if it runs, starts it, and waits until it is ready. The checks come first, so that a mistake in
-    /// the configuration does not stop a running process.
+    /// Stops a process if it is running, starts it and waits until it is ready. Validation comes first so that a
+    /// configuration error does not take down a running process.
     async fn restart(&self, name: Name) -> Result<()> {
         let config = self.context.cluster()?;
         must_be_configured(name, &config, self.directory.frontends())?;
@@ -451,7 +451,7 @@ impl LocalCluster {
     }
 
     /// Checks that these processes could start with the current configuration, and returns them ready to be launched.
-    /// Fails if the cluster already runs with another configuration file.
+    /// Fails if the cluster is already running with a different configuration file.
     pub(crate) async fn check(&self, names: &[Name], config: &ClusterConfig) -> Result<Vec<Server>> {
         let file = self.context.config_path();
         if let Some(other) =
@@ -490,10 +490,10 @@ impl LocalCluster {
     }
 
     /// Checks once whether to keep waiting for a process, and returns the reason if so. `started` is when the wait
-    /// began.
+    /// started.
     ///
-    /// Returns `None` if the process is ready. It also returns `None`, after printing a note, if the process has
-    /// started properly but needs the user, for example because most replicas are down. Fails if the start has failed.
+    /// Returns `None` if the process is ready. It also returns `None`, after printing a note, if the process started
+    /// but needs user intervention, for example because most replicas are down. Fails if startup failed.
     async fn why_not_ready(&self, name: Name, config: &ClusterConfig, started: Instant) -> Result<Option<String>> {
         let Some(process) = self.directory.running(name)? else {
             // The process is gone. Keep waiting if another command may be restarting it, and fail otherwise.
@@ -502,11 +502,12 @@ impl LocalCluster {
             }
             bail!(did_not_start(name, &self.directory));
         };
-        // Ask a frontend on its admin listener, because the public one may have a certificate from another CA.
+        // Query a frontend on its admin listener, because the public one may have a certificate from another CA.
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
         let url = self.url_of(name, listener, config).await?;
         let Err(failure) = ready(self.context.frontend.caller(), &url).await else { return Ok(None) };
-        // A wrong certificate and a paused process both need the user, so waiting would only delay the error.
+        // An invalid certificate and a paused process both need user intervention, so waiting would only delay the
+        // error.
         if let Failure::Untrusted(why) = &failure {
             bail!("{name}: {}", untrusted(&url, why));
         }
@@ -521,7 +522,7 @@ impl LocalCluster {
                 .contains(&false)
         {
             bail!(
-                "the data of all replicas is gone; put it back, restore a backup, or start afresh with: {}",
+                "the data of all replicas is gone; put it back, restore a backup, or start over with: {}",
                 hint::command("cluster reset")
             );
         }
@@ -598,7 +599,7 @@ impl LocalCluster {
     }
 }
 
-/// Fails with a usage error if the cluster has no process of this name.
+/// Fails with a usage error if the cluster has no process with this name.
 fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Result<()> {
     match name {
         Name::Replica(id) => {
@@ -617,12 +618,12 @@ fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Res
     Ok(())
 }
 
-/// Whether a replica has an empty data directory and waits to become a member.
+/// Whether a replica has an empty data directory and is waiting to become a member.
 pub(crate) async fn is_joining(context: &Context, config: &ClusterConfig, id: ReplicaId) -> bool {
     health(context, config, id).await.is_some_and(|health| health.has_no_data())
 }
 
-/// Asks replica `id` for its health. Returns `None` if the configuration lacks that replica, or the request fails.
+/// Asks replica `id` for its health. Returns `None` if the replica is not configured or the request fails.
 async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Option<Health> {
     Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }
@@ -643,8 +644,8 @@ pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
     Some(labels.find(|label| resolved(&label.config) == config)?.data)
 }
 
-/// Makes hints such as `bazaar cluster stop` name the running cluster's data directory, if that is not the default
-/// one. This is for commands that have no `--data` of their own to select a cluster.
+/// Makes hints such as `bazaar cluster stop` include the running cluster's data directory, if that is not the default
+/// one. This is for commands without a `--data` flag to select a cluster.
 pub(crate) fn hint_at_running_cluster(context: &Context) {
     if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {
         hint::name_data(&data);

@@ -13,8 +13,7 @@ pub(crate) const FRONTENDS_MAX: u16 = 50;
 /// The values of a [`Target`], for help and errors.
 pub(crate) const TARGETS: &str = "a replica number, leader, catalog, frontend, or frontend-2 and so on";
 
-/// The name of a process in a local cluster. Names sort in the order in which the processes start; they stop in
-/// reverse.
+/// The name of a process in a local cluster. Names sort in startup order; processes stop in reverse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Name {
     Replica(ReplicaId),
@@ -58,7 +57,7 @@ impl<'de> Deserialize<'de> for Name {
 impl FromStr for Name {
     type Err = String;
 
-    /// Parses `catalog`, `frontend`, `frontend-N` or `replica-N`. A number alone also names a replica.
+    /// Parses `catalog`, `frontend`, `frontend-N` or `replica-N`. A bare number also means a replica.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let frontend = || {
             let number = text.strip_prefix("frontend-")?.parse::<u16>().ok()?;
@@ -114,8 +113,7 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// Parses the listeners that a server prints when it is run with `--check`. Returns `None` if a line has another
-    /// form.
+    /// Parses the listeners that a server prints when it is run with `--check`. Returns `None` if a line is malformed.
     pub(crate) fn parse_all<'a>(process: Name, lines: impl Iterator<Item = &'a str>) -> Option<Vec<Self>> {
         let listener = |line: &str| {
             let (name, address) = parse_listener(line)?;
@@ -124,8 +122,8 @@ impl Listener {
         lines.map(listener).collect()
     }
 
-    /// The address at which the other processes look for this listener, according to `config`. Returns `None` for a
-    /// frontend, and for a replica that `config` lacks.
+    /// The address at which the other processes expect this listener, according to `config`. Returns `None` for a
+    /// frontend, and for a replica missing from `config`.
     pub(super) fn configured_address<'a>(&self, config: &'a ClusterConfig) -> Option<&'a Address> {
         let replica = |id| config.replicas.iter().find(|replica| replica.id == id);
         match (self.process, self.name.as_str()) {
@@ -145,11 +143,10 @@ impl Listener {
     }
 }
 
-/// Looks for a listener that has port 0, shares its address with another one, or is not where the other processes would
-/// look for it. Returns a description of the first such problem.
+/// Looks for a listener that has port 0, shares its address with another one, or is not where the other processes
+/// expect it. Returns a description of the first such problem.
 ///
-/// A typical cause is an environment variable that is meant for one process, but that all processes on this machine
-/// see.
+/// A typical cause is an environment variable meant for one process but inherited by all of them.
 pub(crate) fn conflict(listeners: &[Listener], config: &ClusterConfig) -> Option<String> {
     let mut users: HashMap<&Address, &Listener> = HashMap::new();
     for listener in listeners {
@@ -177,7 +174,7 @@ pub enum Verb {
     Stop,
     Restart,
     Isolate,
-    /// Ends the isolation of all replicas, whichever process is named.
+    /// Reconnects all isolated replicas, regardless of the target.
     Heal,
 }
 

@@ -51,7 +51,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Returns the process with this pid, or `None` unless `bazaar cluster` has started it.
+    /// Returns the process with this pid, or `None` unless `bazaar cluster` started it.
     pub(crate) fn find(pid: u32) -> Result<Option<Self>> {
         let label = variable_of_group_leader(pid, LABEL_VARIABLE)?.and_then(|text| serde_json::from_str(&text).ok());
         Ok(label.map(|label| Self { pid, label }))
@@ -112,27 +112,26 @@ impl Running {
         self.change(Signal::CONT, ProcessState::Running).await
     }
 
-    /// Tells a replica to cut its links to the other replicas.
+    /// Signals a replica to cut its peer links.
     pub(super) fn isolate(&self) -> Result<()> {
         self.signal(Signal::USR1).map(drop)
     }
 
-    /// Tells an isolated replica to use its links to the other replicas again.
+    /// Signals an isolated replica to restore its peer links.
     pub(super) fn heal(&self) -> Result<()> {
         self.signal(Signal::USR2).map(drop)
     }
 
-    /// Sends a signal, and waits until the process has the given `state` or has exited. So the user's next command sees
-    /// the effect of the signal.
+    /// Sends a signal and waits until the process reaches `state` or exits, so that the next command sees the effect.
     async fn change(&self, signal: Signal, state: ProcessState) -> Result<()> {
         if !self.signal(signal)? {
             return Ok(());
         }
         let changed = timeout(SIGNAL_TIMEOUT, self.wait_for(state)).await;
-        changed.with_context(|| format!("process {} does not react to the signal; check the disk", self.pid))?
+        changed.with_context(|| format!("process {} did not react to the signal; check the disk", self.pid))?
     }
 
-    /// Waits until the process has this state or has exited.
+    /// Waits until the process reaches this state or exits.
     async fn wait_for(&self, state: ProcessState) -> Result<()> {
         while ![state, ProcessState::Exited].contains(&process_state(self.pid)?) {
             sleep(PAUSE).await;

@@ -15,7 +15,7 @@ use tokio::process::Command;
 /// processes, because replicas would otherwise try that at every start.
 pub(crate) const BOOTSTRAP_VARIABLE: &str = "BAZAAR_ORDER_BOOTSTRAP";
 
-/// The path of another of our binaries. All of them are installed in one directory.
+/// The path of a sibling binary. All of them are installed in one directory.
 pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe().context("cannot find the path of this binary")?.with_file_name(program))
 }

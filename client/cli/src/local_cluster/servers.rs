@@ -32,9 +32,9 @@ use crate::{
     system::shares_namespace,
 };
 
-/// The environment variable with the data directory, by which scripts find the processes of a cluster.
+/// The environment variable that holds the data directory. Scripts use it to find a cluster's processes.
 const DATA_VARIABLE: &str = "BAZAAR_CLUSTER";
-/// How much of the end of a log is searched for the last error.
+/// How much of a log's tail is searched for the last error.
 const LOG_END_BYTES: u64 = 8_192;
 
 /// A process that passed its check and can be started.
@@ -48,11 +48,10 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Runs each server with `--check`, so that it validates the configuration and its environment as
-    /// it would at a real start. Also fails if the listeners of the processes conflict.
+    /// Runs each server with `--check`, so that it validates the configuration and its environment as it would at
+    /// startup. Also fails if any listeners conflict.
     ///
-    /// `directory` is the data directory of the local cluster. Without it, each server finds its data directory by
-    /// itself.
+    /// `directory` is the data directory of the local cluster. Without it, each server finds its own.
     pub(crate) async fn check_all(
         names: &[Name],
         config: &ClusterConfig,
@@ -170,7 +169,7 @@ impl Server {
         let pid = child.id().context("a running child has a pid")?;
         let found = async {
             directory.note_started(name, pid, &self.config)?;
-            // The system shows the label only after it has loaded the binary, so poll until the process can be found.
+            // The label is visible only after exec, so poll until the process can be found.
             let deadline = Instant::now() + READY_TIMEOUT;
             loop {
                 if let Some(process) = Running::find(pid)? {
@@ -190,7 +189,7 @@ impl Server {
     }
 }
 
-/// The error message for a process that exited right after its start. It quotes the last line of the process's log.
+/// The error message for a process that exited right after starting. It quotes the last line of the process's log.
 pub(crate) fn did_not_start(name: Name, directory: &ClusterDirectory) -> String {
     let log = directory.log_file(name);
     let last = last_line(&log).ok().filter(|line| !line.is_empty());

@@ -10,15 +10,15 @@ const TOP: f64 = 12.0;
 const BOTTOM: f64 = 46.0;
 /// Approximate number of labels on an axis.
 const TICKS: f64 = 5.0;
-/// Lines with more points have no markers, and no values that appear under the pointer.
+/// Lines with more points have no markers or tooltips.
 const MARKED_POINTS_MAX: usize = 120;
 /// Height of the title and legend above each chart.
 const HEAD: f64 = 34.0;
 /// The distance from the top of a chart to the baseline of its title and legend.
 const HEAD_LINE: f64 = 22.0;
-/// Width of one entry of the legend.
+/// Width of a legend entry.
 const ENTRY_WIDTH: f64 = 96.0;
-/// Length of the line in an entry of the legend.
+/// Length of the line in a legend entry.
 const SAMPLE: f64 = 24.0;
 
 /// The style sheet of every chart. Some renderers support neither `@media` nor `var()`, so the light colours come first
@@ -48,7 +48,7 @@ polyline { fill: none; stroke-width: 2; stroke-linejoin: round }
 }
 ";
 
-/// An SVG document with these charts below each other.
+/// An SVG document with these charts stacked vertically.
 pub fn svg_file(title: &str, charts: &[Chart]) -> String {
     let each = HEAD + HEIGHT;
     let height = each * charts.len() as f64 + BOTTOM / 4.0;
@@ -190,8 +190,7 @@ impl Chart {
         }
     }
 
-    /// Draws one series as a line. If it has few points, each also gets a marker that shows its value under the
-    /// pointer.
+    /// Draws one series as a line. If it has few points, each also gets a marker with a tooltip.
     fn line(&self, line: &Series) -> Markup {
         let places = line.points.iter().map(|(x, y)| format!("{},{}", self.x_of(*x), self.y_of(*y)));
         let places: Vec<String> = places.collect();

@@ -7,7 +7,8 @@ use bazaar_shop::IdempotencyKey;
 use serde_json::{Map, Value, json};
 pub use stock_bazaar::Failure;
 
-/// Names the flags to check if access was denied. The library's messages cannot, because they serve all applications.
+/// Suggests the flags to check if access was denied. The library's messages cannot, because they serve all
+/// applications.
 pub fn flags_to_check(failure: &Failure) -> Option<&'static str> {
     match (failure, failure.kind()) {
         (Failure::Untrusted(rustls::Error::AlertReceived(_)), _) => {
@@ -70,8 +71,8 @@ impl Exit {
         }
     }
 
-    /// Returns the exit code for an error. A [`CliError`] in the error decides first, and then a failed request among
-    /// its causes. All other errors get [`Self::Failed`].
+    /// Returns the exit code for an error. A [`CliError`] in the error takes precedence, followed by a failed request
+    /// among its causes. All other errors get [`Self::Failed`].
     pub fn of(error: &anyhow::Error) -> Self {
         let explicit = error.downcast_ref::<CliError>().map(|error| error.exit);
         let request = || error.chain().find_map(|cause| cause.downcast_ref::<Failure>()).map(Self::from);
@@ -86,7 +87,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl From<&Failure> for Exit {
-    /// Chooses the exit code of a command that ends because of this failed request.
+    /// Chooses the exit code for a failed request.
     fn from(failure: &Failure) -> Self {
         match failure {
             Failure::Refused(_) | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
@@ -101,7 +102,7 @@ impl From<&Failure> for Exit {
 
 impl From<&ApiError> for Exit {
     /// Chooses the exit code for an error response, mostly by its HTTP status. 504 means that the outcome is unknown.
-    /// 421 means that the request has reached the wrong process, which is temporary unless that is in another cluster.
+    /// 421 means that the request reached the wrong process, which is temporary unless that is in another cluster.
     fn from(error: &ApiError) -> Self {
         match error.code {
             504 => Self::Unknown,
@@ -128,7 +129,7 @@ pub struct CliError {
 }
 
 impl CliError {
-    /// Creates an error with this exit code and message, and without details of a request.
+    /// Creates an error with this exit code and message but no request details.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, kind: None, key: None, fields: Box::default(), message: message.into() }
     }

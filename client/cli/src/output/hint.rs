@@ -10,10 +10,10 @@
 //! the user sees   stop it with: /opt/bazaar cluster stop --data /srv/a
 //! ```
 //!
-//! `bazaar cluster` controls only a local cluster. If systemd, Compose or Kubernetes runs the processes, it would start a
-//! second cluster beside them. So hints on starting and stopping use `control`, which then names the guide.
+//! `bazaar cluster` controls only a local cluster. If systemd, Compose or Kubernetes runs the processes, it would start
+//! a second cluster beside them. So hints on starting and stopping use `control`, which then points to the guide.
 //!
-//! Nothing changes a finished message. Text from a server or from the user is therefore printed as it is.
+//! Messages are never rewritten, so text from a server or the user is printed verbatim.
 
 use std::{
     env, fmt,
@@ -30,7 +30,7 @@ const NAME: &str = "bazaar";
 /// How to start and stop processes that `bazaar cluster` does not control.
 pub(crate) const BY_THE_GUIDE: &str = "as \"Start and stop\" in docs/guides/operations.md shows";
 
-/// The word that starts the CLI in a shell: its name if the `PATH` leads to it, and its path otherwise.
+/// How to invoke the CLI from a shell: by name if it is on the `PATH`, otherwise by path.
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let search_path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&search_path).map(|directory| directory.join(NAME)).find(|file| file.is_file());
@@ -58,7 +58,8 @@ pub(crate) fn is_local() -> bool {
     DATA.get().is_some() || IS_INSTALLED.get() != Some(&true)
 }
 
-/// Says how to start or stop processes: with this `bazaar cluster` command if it would work, and else by the guide.
+/// Says how to start or stop processes: with this `bazaar cluster` command if it would work, otherwise by following the
+/// guide.
 pub(crate) fn control(local: impl fmt::Display) -> String {
     if is_local() { format!("with: {local}") } else { BY_THE_GUIDE.into() }
 }
@@ -96,7 +97,7 @@ pub(crate) fn command(words: impl Into<String>) -> Command {
     }
 }
 
-/// Builds a command like [`command`], and puts it in quotes for the middle of a sentence.
+/// Like [`command`], but quoted for use within a sentence.
 pub(crate) fn quoted(words: impl Into<String>) -> String {
     command(words).quoted()
 }
@@ -130,12 +131,12 @@ impl Command {
         Self { arguments: arguments.into(), ..self }
     }
 
-    /// Makes a `bazaar cluster` command act on this data directory, whichever directory the user has selected.
+    /// Makes a `bazaar cluster` command act on this data directory, overriding the user's selection.
     pub(crate) fn data(self, directory: &Path) -> Self {
         Self { data: Some(path_word(directory)), ..self }
     }
 
-    /// Makes the command use this configuration, whichever configuration the user has selected.
+    /// Makes the command use this configuration, overriding the user's selection.
     pub(crate) fn config(self, file: &Path) -> Self {
         Self { config: Some(path_word(file)), ..self }
     }

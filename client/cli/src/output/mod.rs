@@ -1,4 +1,4 @@
-//! Everything that the command `bazaar` prints: results, notes, errors and hints.
+//! Everything that the CLI prints: results, notes, errors and hints.
 //!
 //! People and scripts use the same commands. A person wants tables, colours and a hint about what to do next. A script
 //! wants JSON and an exit code. So a command does not print text itself. It builds a value that implements [`Report`],
@@ -51,11 +51,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A result that can be printed in both formats. `Serialize` is the JSON form.
 pub trait Report: Serialize {
-    /// The text form, without a final newline.
+    /// The text form, without a trailing newline.
     fn to_text(&self, colour: bool) -> String;
 }
 
-/// Prints results in the format that the user has chosen.
+/// Prints results in the selected format.
 #[derive(Debug, Clone, Copy)]
 pub struct Printer {
     pub format: Format,
@@ -67,7 +67,7 @@ impl Printer {
         Self { format, colour }
     }
 
-    /// Awaits `work`. If that takes long, prints a note that names what the command waits for.
+    /// Awaits `work`. If it is slow, prints what the command is waiting for.
     pub async fn wait_for<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Ok(done) = timeout(SILENCE_MAX, &mut work).await {
@@ -88,8 +88,8 @@ impl Printer {
         }
     }
 
-    /// Prints text that leads up to a report. With JSON output, the text goes to stderr, so that standard
-    /// output has only the report.
+    /// Prints text that precedes a report. With JSON output, the text goes to stderr, so that stdout contains only the
+    /// report.
     pub fn narrate(&self, text: &str) {
         match self.format {
             Format::Table => {
@@ -134,7 +134,7 @@ pub fn table_text(table: &Table) -> String {
     lines.join("\n")
 }
 
-/// Breaks a text between words into lines of at most `width` characters. A longer word gets a line of its own.
+/// Word-wraps text to `width` characters. A longer word gets its own line.
 pub fn wrapped(text: &str, width: usize) -> String {
     let mut lines = String::new();
     // `used` is the number of characters in the current line.
@@ -162,7 +162,7 @@ pub fn or_dash<T: Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
-/// Creates the directory of `--out`, if it does not exist.
+/// Creates the `--out` directory if needed.
 pub fn make_directory(directory: &Path) -> Result<()> {
     std::fs::create_dir_all(directory)
         .map_err(|error| anyhow!("cannot create {}: {error}; choose another --out", directory.display()))
@@ -173,7 +173,7 @@ pub fn write_json(directory: &Path, name: &str, report: &impl Serialize) -> Resu
     write_file(directory, name, json(report) + "\n")
 }
 
-/// Creates or overwrites the file `name` in `directory`. An error names the path.
+/// Creates or overwrites the file `name` in `directory`. Errors include the path.
 pub fn write_file(directory: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<()> {
     let path = directory.join(name);
     std::fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))

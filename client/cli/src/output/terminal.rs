@@ -1,4 +1,4 @@
-//! The terminal: notes, questions, progress, colours and Ctrl-C.
+//! The terminal: notes, prompts, progress, colours and Ctrl-C.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -50,12 +50,12 @@ impl Colour {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
         let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal() && !is_dumb_terminal());
-        // The table library reads NO_COLOR by itself. Override its decision, because `--color` takes precedence.
+        // The table library reads NO_COLOR itself. Override its decision, because `--color` takes precedence.
         crossterm::style::force_color_output(wanted);
         wanted
     }
 
-    /// Decides whether to use colours. Only `Auto` looks at the arguments, which say whether `NO_COLOR` is set, whether
+    /// Decides whether to use colours. Only `Auto` uses the arguments, which say whether `NO_COLOR` is set, whether
     /// `CLICOLOR_FORCE` is set, and whether the output is a terminal that can show colours.
     fn resolve(self, no_color: bool, forced: bool, is_terminal: bool) -> bool {
         match self {
@@ -87,7 +87,7 @@ pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     let _ = writeln!(io::stderr(), "{}", json!({ "error": error }));
 }
 
-/// Writes a note to stderr. Ignores write errors: the work that the note is about must go on.
+/// Writes a note to stderr. Ignores write errors: they must not abort the command.
 pub fn print_note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
@@ -99,7 +99,7 @@ pub fn print_hint(text: &str) {
     }
 }
 
-/// Whether a user sees the output and can reply. A job in the background would be suspended if it read the terminal.
+/// Whether a user sees the output and can reply. A background job would be suspended if it read the terminal.
 pub fn is_interactive() -> bool {
     io::stderr().is_terminal() && tcgetpgrp(io::stdin()) == Ok(getpgrp())
 }
@@ -111,13 +111,13 @@ pub async fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(reply.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// The next line of stdin, or `None` at its end.
+/// The next line of stdin, or `None` on EOF.
 pub async fn read_line() -> Option<String> {
-    // Read on a detached thread. A blocking read cannot be cancelled, so on a thread of the runtime it would keep the
-    // process alive after Ctrl-C.
+    // Read on a detached thread. A blocking read cannot be cancelled, so on a runtime thread it would keep the process
+    // alive after Ctrl-C.
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
-    // The result is `None` if the thread has died, the input has ended, or the read has failed.
+    // The result is `None` on EOF, on a read error, or if the thread died.
     receiver.await.ok()??.ok()
 }
 
@@ -148,8 +148,8 @@ fn draw_target(format: Format) -> ProgressDrawTarget {
     }
 }
 
-/// Receives Ctrl-C, SIGTERM and SIGHUP. After the first value of this type has been created, these signals no longer
-/// end the process, even if the value is dropped.
+/// Receives Ctrl-C, SIGTERM and SIGHUP. Once an instance has been created, these signals no longer terminate the
+/// process, even if it is dropped.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -158,7 +158,8 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers. From now on, these signals no longer end the process, and `next` reports them.
+    /// Installs the signal handlers. From now on, these signals no longer terminate the process, and `next` reports
+    /// them.
     pub(crate) fn handle() -> Result<Self> {
         // Under `nohup`, SIGHUP is ignored. Install no handler in that case, because a handler would undo that.
         let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())) };
@@ -169,12 +170,12 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal. Returns at once if a signal has arrived since the last call.
+    /// Waits for a signal. Returns immediately if a signal has arrived since the last call.
     pub(crate) async fn next(&mut self) -> SignalKind {
         let hung_up = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
             _ = self.interrupt.recv() => {
-                // Print a newline, to end the line in which the terminal shows ^C.
+                // End the line on which the terminal echoed ^C.
                 print_hint("");
                 SignalKind::interrupt()
             }

@@ -170,7 +170,7 @@ async fn every_trade_is_one_line_with_its_price_and_key() {
     let buy = ["trade", "buy", "GameStart", "3", "--key", "k"];
     let printed = async |args: &[&str]| text(&bazaar(&fake, args).await.stdout);
     assert_eq!(printed(&buy).await, "order 1: bought 3 GameStart at 15.99, key k\n");
-    let replayed = "order 1: bought 3 GameStart at 15.99, key k (used before; this is the order from then)\n";
+    let replayed = "order 1: bought 3 GameStart at 15.99, key k (used before; this is the original order)\n";
     assert_eq!(printed(&buy[1..]).await, replayed);
     let several = printed(&["sell", "GameStart", "1", "-n", "3"]).await;
     let lines: Vec<&str> = several.lines().take_while(|line| !line.is_empty()).collect();

@@ -30,7 +30,7 @@ async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_cha
     fake.state().unknown_trades = 1;
     let output = bazaar(&fake, &import).await;
     let expected = "added 1 stock (NewCo)\nalready listed and not changed: 1 stock (BoarCo)\n\
-                    another quantity in the file, not applied: 1 stock (BoarCo)\n";
+                    different quantity in the file, not applied: 1 stock (BoarCo)\n";
     assert_eq!((output.status.code(), text(&output.stdout).as_str()), (Some(0), expected), "{}", text(&output.stderr));
     assert!(text(&output.stderr).contains("ignored columns: \"colour\""), "{}", text(&output.stderr));
     let keys = fake.state().keys.clone();
@@ -47,7 +47,7 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
     let output = bazaar(&fake, &add).await;
     assert_eq!(output.status.code(), Some(4));
     assert!(text(&output.stderr).contains("retry safely with --key 'k'"), "{}", text(&output.stderr));
-    let expected = "added NewCo: 500 at 9.99 (this key was used before; nothing changed now)\n";
+    let expected = "added NewCo: 500 at 9.99 (this key was used before; nothing changed)\n";
     assert_eq!(text(&bazaar(&fake, &add).await.stdout), expected);
     let again = bazaar(&fake, &[&add[..7], &["--config", &config]].concat()).await;
     ended(&again, 5, "already_listed");

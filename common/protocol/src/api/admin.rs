@@ -23,7 +23,7 @@ pub struct InventoryStock {
     pub version: u64,
     pub on_hand: u64,
     pub open: bool,
-    /// Whether the stock was removed. Its record stays for audits.
+    /// Whether the stock was removed. Its record is kept for audits.
     pub removed: bool,
     pub held: u64,
     pub sellers: Sellers,
@@ -85,22 +85,22 @@ pub struct Inventory {
     pub stocks: Vec<InventoryStock>,
 }
 
-/// What a change does with its stock.
+/// The action of a stock change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum ListingAction {
-    /// Puts a new or removed stock on the market. Needs `price` and `quantity`, and takes the rules.
+    /// Puts a new or removed stock on the market. Requires `price` and `quantity`, and accepts the rules.
     List,
-    /// Needs `price`.
+    /// Requires `price`.
     Reprice,
     /// Adds `quantity` to the units on hand.
     Restock,
     /// Takes the stock off the market.
     Remove,
-    /// Subtracts `quantity` from the units on hand, even below those that are held. Takes `version`.
+    /// Subtracts `quantity` from the units on hand, even below the held quantity. Accepts `version`.
     Lower,
-    /// Changes all given fields together.
+    /// Updates all given fields atomically.
     Set,
 }
 
@@ -116,7 +116,7 @@ pub struct ListingBody {
     pub name: StockName,
     pub action: ListingAction,
     pub price: Option<Cents>,
-    /// For `Set`: what can be bought now, without held units.
+    /// For `Set`: the available quantity, excluding held units.
     pub quantity: Option<u64>,
     /// A rule. `Some(None)` removes it.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maximum")]
@@ -137,7 +137,7 @@ pub struct ListingBody {
     pub since: Option<Since>,
     /// False closes the stock.
     pub open: Option<bool>,
-    /// Your own text for the event.
+    /// Free-form text for the event.
     pub reference: Option<Reference>,
 }
 
@@ -196,11 +196,11 @@ pub struct ListingReceipt {
     /// The stock's version after the change.
     #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub stock_version: u64,
-    /// How many more units are held than exist. Whoever confirms first gets those that do.
+    /// The units held in excess of those on hand. The holds confirmed first get the remaining units.
     pub shortfall: u64,
 }
 
-/// What a replica's audit has found about one invariant.
+/// A replica's audit result for one invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 pub struct Finding {

@@ -22,22 +22,22 @@ pub struct BasketBody {
     pub lines: Vec<LineBody>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
-    /// Your own text for the basket and its orders.
+    /// Free-form text for the basket and its orders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
-    /// Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
+    /// Reserves the quantities and prices for this long, instead of buying immediately. Only for buys.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(minimum = 1, maximum = 604_800, nullable = false))]
     pub hold_seconds: Option<u32>,
 }
 
 impl BasketBody {
-    /// A basket that trades at once, without an account or a reference.
+    /// A basket that trades immediately, without an account or a reference.
     pub fn new(lines: Vec<LineBody>) -> Self {
         Self { lines, ..Self::default() }
     }
 
-    /// Turns this body into the operation for the log, with the request's idempotency key.
+    /// Converts this body to a log operation, with the request's idempotency key.
     #[doc(hidden)]
     pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
         let Self { lines, account, reference, hold_seconds } = self;
@@ -93,23 +93,23 @@ pub struct BasketView {
     pub total: Total,
     /// One order number for each line; empty unless the basket is confirmed.
     pub orders: Vec<u64>,
-    /// When the basket was made.
+    /// When the basket was created.
     pub time: Timestamp,
-    /// The deadline for the confirmation, if the basket was made as a hold.
+    /// The confirmation deadline, if the basket was created as a hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
-    /// The idempotency key that made the basket, or a placeholder if it was sent with another token.
+    /// The idempotency key that created the basket, or a placeholder if it was sent with another token.
     pub key: IdempotencyKey,
 }
 
 #[doc(hidden)]
 impl BasketView {
-    /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token made the basket,
-    /// its key is replaced by a placeholder.
+    /// Builds the JSON form of a basket for a client whose token is called `scope`. If another token created the
+    /// basket, its key is replaced by a placeholder.
     pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
         let total = basket.total();
         let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
@@ -136,11 +136,11 @@ pub struct BasketPage {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ReturnBody {
-    /// Default: all that has not been returned yet.
+    /// Default: everything not yet returned.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub quantity: Option<Quantity>,
-    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    /// If false, the units are not restocked, for example because they are broken. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub restock: Option<bool>,
@@ -172,7 +172,8 @@ impl From<PricedLine> for PricedLineView {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ConfirmBody {
-    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total differs, the error is `basket_changed`, and the hold stays open.
+    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total
+    /// differs, the error is `basket_changed`, and the hold stays open.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub total: Option<Total>,
@@ -185,18 +186,18 @@ impl ConfirmBody {
     }
 }
 
-/// A change of a hold. It needs at least one field.
+/// A change to a hold. At least one field is required.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketChangeBody {
     /// Replaces the hold's lines. Units already held keep their price, so a line becomes two if the price has changed.
-    /// A price that a manager has set is not kept: send it again.
+    /// A price set by a manager is not kept: send it again.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048, nullable = false))]
     pub lines: Option<Vec<LineBody>>,
-    /// The new deadline, counted from now.
+    /// The new deadline, relative to now.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(minimum = 1, maximum = 604_800, nullable = false))]
     pub hold_seconds: Option<u32>,
@@ -209,36 +210,36 @@ impl From<BasketChangeBody> for BasketAction {
     }
 }
 
-/// A return of lines of a basket.
+/// A return of basket lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketReturnBody {
-    /// Default: all that has not been returned yet.
+    /// Default: everything not yet returned.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(min_items = 1, max_items = 2048, nullable = false))]
     pub lines: Option<Vec<ReturnedLine>>,
-    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    /// If false, the units are not restocked, for example because they are broken. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(nullable = false))]
     pub restock: Option<bool>,
 }
 
-/// The result of a return of a basket.
+/// The result of a basket return.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BasketReturn {
     /// The new orders, one sell for each returned line.
     pub orders: Vec<u64>,
-    /// Minus the amount to refund.
+    /// The amount to refund, negated.
     pub total: Total,
 }
 
 #[doc(hidden)]
 impl BasketReturn {
-    /// Builds the result of a return that has made `count` orders, numbered from `first`. The arguments are the fields
+    /// Builds the result of a return that created `count` orders, numbered from `first`. The arguments are the fields
     /// of [`bazaar_shop::Outcome::Returned`].
     pub fn new(first: u64, count: u64, total_cents: i128) -> Self {
         Self { orders: (first..first + count).collect(), total: Total(total_cents) }
@@ -272,6 +273,6 @@ pub struct PositionView {
     pub name: StockName,
     /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
     pub quantity: i64,
-    /// What the account's open holds have reserved.
+    /// The units reserved by the account's open holds.
     pub held: u64,
 }

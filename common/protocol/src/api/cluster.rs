@@ -28,7 +28,7 @@ pub struct Health {
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     pub role: Role,
-    /// The id of the current leader, or null if this replica knows none.
+    /// The id of the current leader, or null if unknown to this replica.
     #[schema(value_type = Option<u64>, required, minimum = 1)]
     pub leader: Option<ReplicaId>,
     /// The current Raft term.
@@ -49,7 +49,7 @@ pub struct Health {
     pub applied: Option<u64>,
     /// The number of orders that the replica stores.
     pub orders: u64,
-    /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
+    /// The cluster version, which determines what the cluster accepts. It increases once all replicas are upgraded.
     pub cluster_version: u8,
     /// The newest cluster version that the replica's binary supports.
     pub binary_version: u8,
@@ -68,15 +68,15 @@ pub struct Health {
     /// Problems that this replica has detected in itself or in other replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ReplicaProblem>,
-    /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that report to
-    /// it.
+    /// Warnings about what will run out or failed to load, by process: this replica, and the frontends and catalog that
+    /// report to it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub warnings: BTreeMap<String, Vec<String>>,
     /// One of the warnings, if this replica and a process that reports to it have different tokens, CA certificates or
     /// settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disagreement: Option<String>,
-    /// On the leader: whether it refuses new writes because disks are nearly full.
+    /// On the leader: whether it rejects new writes because disks are nearly full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_space: bool,
     /// Whether `bazaar cluster isolate` has cut this replica off from the others.
@@ -85,7 +85,7 @@ pub struct Health {
     /// The replica's fsync latency, in whole milliseconds.
     #[serde(default)]
     pub sync_ms: u64,
-    /// The number of directories with the files of earlier repairs, which an operator should look at and delete.
+    /// The number of directories left by earlier repairs, which an operator should inspect and delete.
     pub corrupt_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -99,7 +99,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// The health of a replica that is not ready, and has neither a log nor a leader. Callers fill in what they know.
+    /// The health of a replica that is not ready and has neither a log nor a leader. Callers fill in what they know.
     pub fn new(id: ReplicaId, role: Role) -> Self {
         Self {
             id,
@@ -131,7 +131,7 @@ impl Health {
         }
     }
 
-    /// Whether the replica has a new data directory, and waits until an operator adds it to a cluster.
+    /// Whether the replica has a new data directory and is waiting for an operator to add it to a cluster.
     pub fn has_no_data(&self) -> bool {
         self.role == Role::Joining && self.problems.is_empty()
     }
@@ -206,7 +206,7 @@ pub enum MemberChange {
 /// The members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Members {
-    /// The id of the current leader, or null if this replica knows none.
+    /// The id of the current leader, or null if unknown to this replica.
     #[schema(value_type = Option<u64>, required, minimum = 1)]
     pub leader: Option<ReplicaId>,
     pub members: Vec<MemberView>,
@@ -228,10 +228,10 @@ pub struct MemberView {
     pub peers: String,
     /// The address of the admin listener, as `host:port`.
     pub admin: String,
-    /// The number of log entries that the member is behind. Only the leader knows it.
+    /// The member's replication lag, in log entries. Known only to the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
-    /// How long the member has been behind, in milliseconds. Only the leader knows it.
+    /// How long the member has been behind, in milliseconds. Known only to the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
     /// Why the leader cannot reach the member.
@@ -273,7 +273,7 @@ impl BootstrapPlan {
     }
 }
 
-/// A step of the bootstrap: `POST /admin/bootstrap` on the admin listener of each replica.
+/// A bootstrap step: `POST /admin/bootstrap` on the admin listener of each replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "step")]
 pub enum BootstrapStep {
@@ -300,13 +300,13 @@ pub struct BootstrapView {
     /// A cluster that the catalog or a frontend expects at this replica's address. No new one is created meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_cluster_id: Option<String>,
-    /// Whether the catalog has called in the last seconds, and so has said which cluster it expects.
+    /// Whether the catalog made contact in the last few seconds, and so reported which cluster it expects.
     pub hears_catalog: bool,
 }
 
-/// Whether an operator has restored or recovered `cluster` after `other` was created.
+/// Whether an operator restored or recovered `cluster` after `other` was created.
 pub fn is_restored_after(cluster: &str, other: &str) -> bool {
-    // If both were restored, the ids are compared as text: that of the later restore sorts last.
+    // If both were restored, the ids are compared as text: the later restore sorts last.
     cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
 }
 

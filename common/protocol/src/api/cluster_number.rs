@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::api::RESTORED_CLUSTER;
 
-/// A stock version that no stock has, because versions start at 1. If a client requires a version from another cluster,
-/// this one is sent in its place, so that the leader rejects the operation.
+/// A sentinel that matches no stock version, because versions start at 1. If a client requires a version from another
+/// cluster, this one is sent in its place, so that the leader rejects the operation.
 pub const NO_VERSION: u64 = 0;
 
 /// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
@@ -26,9 +26,9 @@ impl ClusterNumber {
     }
 }
 
-/// Whether an order number or a version that a client has sent can be taken as one from the `current` cluster. `named`
-/// is the cluster that the client sent with it. If the client named none, the answer is yes, unless the cluster was
-/// restored: the number could then be from before the restore.
+/// Whether a client's order number or version can be assumed to come from the `current` cluster. `named` is the cluster
+/// that the client specified. If it specified none, this is true unless the cluster was restored, because the number
+/// could predate the restore.
 pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
     match named {
         Some(_) => named == current,
@@ -36,8 +36,7 @@ pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
     }
 }
 
-/// Whether `text` can be the id of a cluster: it is not empty and has only visible ASCII characters, so it fits in a
-/// header.
+/// Whether `text` is a valid cluster id: non-empty visible ASCII, so that it is a valid header value.
 pub fn is_cluster_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

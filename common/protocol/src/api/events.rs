@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OrderView, admin::InventoryStock};
 
-/// A change of stocks or of a hold. Events never change.
+/// A change to stocks or to a hold. Events are immutable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Event))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
@@ -32,12 +32,12 @@ pub struct EventView {
     /// The deadline of the hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
-    /// One for each stock that the event is about.
+    /// One per affected stock.
     pub changes: Vec<UnitChange>,
     /// For the type `order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<OrderView>,
-    /// For the type `stock_changed`: the stock afterwards.
+    /// For the type `stock_changed`: the resulting stock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stock: Option<InventoryStock>,
 }

@@ -16,8 +16,8 @@ pub struct FrontendLink {
     pub round_trip_ms: Option<f64>,
 }
 
-/// The link of a frontend works (`up`), keeps falling silent (`unstable`), has closed (`silent`), or was closed at a
-/// shutdown (`stopped`).
+/// The state of a frontend's link: working (`up`), intermittently unresponsive (`unstable`), closed (`silent`), or
+/// closed by a graceful shutdown (`stopped`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkState {

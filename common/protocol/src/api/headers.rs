@@ -4,9 +4,9 @@
 pub const LOG_INDEX: &str = "x-log-index";
 /// `stale` on responses that may be outdated.
 pub const CONSISTENCY: &str = "x-consistency";
-/// On requests: the cluster that they are meant for. On responses with orders: the cluster that the orders belong to.
+/// On requests: the target cluster. On responses with orders: the cluster that the orders belong to.
 pub const CLUSTER_ID: &str = "x-cluster-id";
-/// Identifies a request in all processes that it reaches.
+/// Identifies a request across processes.
 pub const REQUEST_ID: &str = "x-request-id";
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// `true` if the response replays the outcome of an earlier request with the same key.

@@ -24,8 +24,7 @@ impl HolderStatus {
 /// A frontend in the catalog's `GET /frontends`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FrontendStatus {
-    /// Its public listener, as `ip:port`. If that listens on all addresses, the IP address with which it reaches the
-    /// catalog.
+    /// Its public listener, as `ip:port`. For a wildcard listener, the IP address that it uses to reach the catalog.
     pub public: String,
     pub link: HolderStatus,
 }

@@ -34,17 +34,17 @@ pub const LISTING_ERRORS: [ErrorKind; 8] = [
     ErrorKind::StockHeld,
 ];
 
-/// How a process reaches the order leader. The catalog and the frontend each implement this in their own way.
+/// How a process reaches the order leader. The catalog and the frontend each have an implementation.
 pub trait Leader: Sync {
     /// Returns the id of the cluster that this process belongs to.
     fn cluster(&self) -> impl Future<Output = Result<Arc<str>, ApiError>> + Send;
 
-    /// Sends a stock change to the leader, and returns the leader's decision.
+    /// Sends a stock change to the leader and returns its decision.
     fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
 }
 
 /// A stock change.
-// Only a schema, which says what each action takes. The code reads and writes a `ListingBody`.
+// Schema only: documents each action's fields. The code reads and writes a `ListingBody`.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(tag = "action", rename_all = "lowercase")]
 #[schema(as = StockChangeBody)]
@@ -83,27 +83,27 @@ pub enum ListingRequest {
         reference: Option<Reference>,
         name: StockName,
     },
-    /// Subtracts from the units on hand, even below those that are held.
+    /// Subtracts from the units on hand, even below the held quantity.
     Lower {
         key: Option<IdempotencyKey>,
         reference: Option<Reference>,
         name: StockName,
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
-        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
+        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
     },
-    /// Changes the given fields together, and keeps the others.
+    /// Updates the given fields atomically and leaves the others unchanged.
     Set {
         key: Option<IdempotencyKey>,
         reference: Option<Reference>,
         name: StockName,
         #[schema(value_type = Option<RequestedPrice>)]
         price: Option<Cents>,
-        /// The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
-        /// It can be less than is held.
+        /// The unsold units in stock: includes held units, but not sold units awaiting shipment.
+        /// It can be less than the held quantity.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         on_hand: Option<u64>,
         /// With `on_hand`: the stock as it was when it was counted.
@@ -112,7 +112,7 @@ pub enum ListingRequest {
         since: Option<Since>,
         /// False closes the stock.
         open: Option<bool>,
-        /// In place of `on_hand`: what can be bought now, without held units.
+        /// An alternative to `on_hand`: the available quantity, excluding held units.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         quantity: Option<u64>,
         #[schema(nullable = false)]
@@ -121,7 +121,7 @@ pub enum ListingRequest {
         sellers: Option<Sellers>,
         #[schema(nullable = false)]
         max_per_account: Option<Maximum>,
-        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
+        /// The change is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
@@ -148,7 +148,7 @@ impl PartialSchema for Maximum {
 }
 
 impl From<&Listing> for ListingBody {
-    /// Builds the body with which a client asks for this change. The key goes into a header.
+    /// Builds the request body for this change. The key goes into a header.
     fn from(listing: &Listing) -> Self {
         let new = |action| Self { reference: listing.reference.clone(), ..Self::new(listing.name, action) };
         match listing.change {
@@ -178,10 +178,10 @@ impl From<&Listing> for ListingBody {
 }
 
 impl ListingBody {
-    /// Converts the body to the change that it asks for.
+    /// Converts the body to the requested change.
     ///
     /// # Errors
-    /// `invalid_request` if the fields do not fit the action.
+    /// `invalid_request` if the fields do not match the action.
     pub fn change(&self) -> Result<ListingChange, ApiError> {
         let Self {
             action, price, quantity, max_quantity, sellers, max_per_account, version, on_hand, since, open, ..
@@ -237,7 +237,7 @@ impl ListingBody {
     }
 }
 
-/// What the leader has decided about a stock change.
+/// The leader's decision on a stock change.
 #[derive(Debug)]
 pub struct Decided {
     pub result: Result<ListingReceipt, ApiError>,
@@ -245,14 +245,14 @@ pub struct Decided {
     pub is_replay: bool,
 }
 
-/// Submits a stock change to the leader, and returns its result.
+/// Submits a stock change to the leader and returns its result.
 ///
-/// A change can require a version of the stock, and `named` is the cluster from which the client has that version.
+/// A change can require a stock version, and `named` is the cluster that issued that version.
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
     let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
-    // Only an update that names a version (in `version` or in `since`) needs the cluster check.
+    // Only an update that specifies a version (in `version` or in `since`) needs the cluster check.
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
         | Update { quantity: Some(QuantityChange::Count { since: Some(_), .. }), .. }),
@@ -266,12 +266,11 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
     }
     let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
     match submit(Listing { change, ..listing.clone() }).await? {
-        // The key has an outcome already, and the altered request does not match it. This may be the retry of a change
+        // The key already has an outcome, and the altered request does not match it. This may be the retry of a change
         // from before the backup, so send the original request to get its first result. That is safe, because a used
         // key is never executed again.
         Decided { result: Err(error), .. } if error.kind == ErrorKind::KeyReused => submit(listing).await,
-        // Replace the usual message. It names the current version, which may be the very number that the client has
-        // sent.
+        // Replace the usual message. It reports the current version, which may equal the number that the client sent.
         Decided { result: Err(error), is_replay } if error.kind == ErrorKind::StockChanged => {
             let message = format!(
                 "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
@@ -283,7 +282,7 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
     }
 }
 
-/// Converts the leader's decision about a change of the stock `name` to the result for the client.
+/// Converts the leader's decision on a change to the stock `name` to the result for the client.
 fn listing_answer(name: StockName, decision: Decision) -> Decided {
     let result = match decision.outcome() {
         Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),

@@ -52,8 +52,8 @@ use crate::{
     error::{ApiError, LineError},
 };
 
-/// The prefix of the id of a cluster that was restored from a backup. Such a cluster reissues the order numbers and
-/// versions that came after the backup, so they can change their meaning.
+/// The id prefix of a cluster restored from a backup. Such a cluster reissues the order numbers and versions that came
+/// after the backup, so their meaning can change.
 pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// The response to a successful request.
@@ -85,18 +85,18 @@ pub struct StockView {
     /// The units that exist and are not sold. Held units count; sold ones do not, even before they are shipped.
     #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64, example = 100))]
     pub on_hand: u64,
-    /// A stock that is not open takes no buys, sells or new holds.
+    /// A closed stock accepts no buys, sells or new holds.
     pub open: bool,
-    /// The total quantity bought and sold. It stops counting at its maximum; trading continues.
+    /// The total quantity bought and sold. It saturates at its maximum; trading continues.
     #[cfg_attr(feature = "internal", schema(maximum = 1_000_000_000_000_000_u64, example = 0))]
     pub trade_volume: u64,
-    /// Increases by one with each order, each listing change, and each line of a hold that begins or ends.
+    /// Increases by one with each order, each listing change, and each line of a hold that starts or ends.
     #[cfg_attr(feature = "internal", schema(minimum = 1, example = 1))]
     pub version: u64,
     /// The quantity that open holds have reserved. After a count, it can exceed `on_hand`.
     pub held: u64,
     pub sellers: Sellers,
-    /// Sells and changes of the stock cannot raise `on_hand` above this.
+    /// Sells and stock changes cannot raise `on_hand` above this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_quantity: Option<u64>,
     /// The most that one account may own and hold together.
@@ -161,7 +161,7 @@ pub struct LeaderView {
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LookupQuery {
-    /// `stale` accepts a possibly old value, marked by the `X-Consistency` header, if no current one is available.
+    /// `stale` accepts a possibly stale value, marked by the `X-Consistency` header, if no current one is available.
     #[param(inline)]
     pub consistency: Option<Consistency>,
 }
@@ -191,7 +191,7 @@ pub struct TradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
-    /// Your own text for the order.
+    /// Free-form text for the order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
     /// The account that buys or sells.
@@ -205,8 +205,8 @@ impl TradeBody {
         Self { name, side, quantity, limit_price: None, price: None, reference: None, account: None }
     }
 
-    /// Turns this body into the operation for the log. If `stock_version` is given, the trade is rejected unless the
-    /// stock has that version.
+    /// Converts this body to a log operation. If `stock_version` is given, the trade is rejected unless the stock has
+    /// that version.
     #[doc(hidden)]
     pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
         let Self { name, side, quantity, limit_price, price, reference, account } = self;
@@ -246,21 +246,21 @@ pub struct KeyedTradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<RequestedPrice>, nullable = false))]
     pub price: Option<Cents>,
-    /// The trade is rejected unless the stock has this version. The `X-Cluster-Id` header names its cluster.
+    /// The trade is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[cfg_attr(
         feature = "internal",
         schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)
     )]
     pub stock_version: Option<u64>,
-    /// Your own text for the order.
+    /// Free-form text for the order.
     pub reference: Option<Reference>,
     /// The account that buys or sells.
     pub account: Option<AccountId>,
 }
 
 impl KeyedTradeBody {
-    /// Gives a trade its key.
+    /// Attaches an idempotency key to a trade.
     pub fn new(key: IdempotencyKey, trade: TradeBody) -> Self {
         let TradeBody { name, side, quantity, limit_price, price, reference, account } = trade;
         Self { key, name, side, quantity, limit_price, price, stock_version: None, reference, account }
@@ -275,8 +275,8 @@ impl From<KeyedTradeBody> for Trade {
     }
 }
 
-/// Deserializes an optional field that may be left out, but must not be null. JavaScript writes `NaN` as null, so a
-/// client's mistake would otherwise silently remove a limit.
+/// Deserializes an optional field that may be omitted but must not be null. JavaScript writes `NaN` as null, so a
+/// client bug would otherwise silently remove a limit.
 pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
     value
@@ -375,16 +375,16 @@ pub struct OrderView {
     pub reference: Option<Reference>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
-    /// The id of the basket of which the order is a line. All its orders have the same key.
+    /// The id of the basket that this order belongs to. All its orders share one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basket: Option<u64>,
     /// The number of the buy that this sell returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returns: Option<u64>,
-    /// For a return: whether its units were added to the stock.
+    /// For a return: whether its units were restocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restock: Option<bool>,
-    /// For a buy: how much of it has been returned so far. Events leave it out.
+    /// For a buy: how much of it has been returned so far. Omitted in events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
     /// The idempotency key, or a placeholder if the trade was sent with another token.
@@ -401,15 +401,15 @@ impl From<&ReadOrder> for OrderView {
 
 #[doc(hidden)]
 impl OrderView {
-    /// Builds the JSON form of an order for a client whose token is called `scope`. If another token made the order,
+    /// Builds the JSON form of an order for a client whose token is called `scope`. If another token created the order,
     /// its key is replaced by a placeholder.
     #[cfg(feature = "internal")]
     pub fn seen_by(order: &ReadOrder, scope: Option<&KeyScope>) -> Self {
         Self { returned: (order.side == Side::Buy).then_some(order.returned), ..Self::in_event(order, scope) }
     }
 
-    /// Builds the JSON form of an order for the feed. Unlike [`Self::seen_by`], it leaves out the returned quantity,
-    /// because an event must never change.
+    /// Builds the JSON form of an order for the feed. Unlike [`Self::seen_by`], it omits the returned quantity, because
+    /// events are immutable.
     pub fn in_event(order: &Order, scope: Option<&KeyScope>) -> Self {
         Self {
             transaction_number: None,
@@ -451,7 +451,7 @@ pub struct OrderPage {
 #[serde(tag = "type")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum KeyOutcome {
-    /// The basket that the request made, confirmed or cancelled, as it is now.
+    /// The current state of the basket that the request created, confirmed or cancelled.
     #[serde(rename = "basket")]
     Basket { basket: baskets::BasketView },
     #[serde(rename = "basket_return")]
@@ -461,7 +461,7 @@ pub enum KeyOutcome {
     /// A listing change, with the stock's version after it.
     #[serde(rename = "stock_change")]
     Listed { stock_version: u64 },
-    /// An order has a `type` of its own: `buy` or `sell`.
+    /// An order has its own `type`: `buy` or `sell`.
     #[serde(untagged)]
     Order(OrderView),
 }
@@ -475,7 +475,7 @@ impl<'de> Deserialize<'de> for KeyOutcome {
 }
 
 impl KeyOutcome {
-    /// Reads only the fields of the variant that `type` names, because a newer server may add any others.
+    /// Reads only the fields of the variant that `type` selects, because a newer server may add any others.
     fn from_json(text: &str) -> serde_json::Result<Self> {
         use serde::de::Error;
         use serde_json::{from_str, value::RawValue};
@@ -500,7 +500,7 @@ impl KeyOutcome {
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = Rejection))]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RejectionView {
-    /// The kind of the error.
+    /// The error kind.
     pub kind: ErrorKind,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]

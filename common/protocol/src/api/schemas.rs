@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-/// The stock that the API descriptions show as an example.
+/// The example stock in the OpenAPI descriptions.
 pub fn stock_example() -> Value {
     json!({"name": "GameStart", "price": 15.99, "quantity": 100, "on_hand": 100, "open": true, "trade_volume": 0, "version": 1, "held": 0, "sellers": "anyone"})
 }
 
-/// The order that the API descriptions show as an example.
+/// The example order in the OpenAPI descriptions.
 pub fn order_example() -> Value {
     json!({
         "number": 7, "name": "GameStart", "type": "buy", "quantity": 3, "price": 15.99, "stock_version": 12,

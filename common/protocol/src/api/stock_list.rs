@@ -66,7 +66,7 @@ pub struct StockPage {
 }
 
 impl StockPage {
-    /// The lower bound of the names in this page, which follows from `after` and `prefix`.
+    /// The lower bound of the names in this page, derived from `after` and `prefix`.
     pub fn start(&self) -> Bound<StockName> {
         // `stem` is the prefix as a name, without trailing spaces. The page starts there, unless `after` is later. A
         // prefix that is not a valid name matches either all names (if empty) or none, so it needs no bound.
@@ -79,8 +79,8 @@ impl StockPage {
         }
     }
 
-    /// Builds the page from `stocks`, which must be in name order and begin at [`Self::start`]. It reads one stock more
-    /// than the limit, to learn whether another page follows.
+    /// Builds the page from `stocks`, which must be in name order and start at [`Self::start`]. It reads one stock past
+    /// the limit to detect whether another page follows.
     pub fn select<'a>(&self, stocks: impl Iterator<Item = &'a Stock>) -> StockList {
         let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
         let mut rest = matching.filter(|stock| stock.is_listed());

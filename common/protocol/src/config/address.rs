@@ -35,7 +35,7 @@ impl Address {
         self.port
     }
 
-    /// The IP address, or `None` if the host is a name.
+    /// The IP address, or `None` if the host is a DNS name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }

@@ -26,10 +26,11 @@ use crate::{
     monotonic_time::with_margin,
 };
 
-/// Every frontend checks the replicas at least this often. A leader relies on that to notice that no frontend reaches it.
+/// Every frontend checks the replicas at least this often. A leader relies on that to detect that no frontend reaches
+/// it.
 pub const HEALTH_CHECK_INTERVAL_MS_MAX: u64 = 1_000;
 
-/// An error in a configuration or stocks file, as one line of text. Callers add the name of the file.
+/// An error in a configuration or stocks file, as one line of text. Callers add the file name.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -68,7 +69,7 @@ pub struct FrontendConfig {
     pub internal: SocketAddr,
     /// The listener for metrics.
     pub admin: SocketAddr,
-    /// The number of stocks in the cache. 0 turns the cache off.
+    /// The cache capacity, in stocks. 0 disables the cache.
     pub cache_size: usize,
     /// The file that records the names of the cached stocks after each change.
     pub cache_log: Option<String>,
@@ -77,15 +78,15 @@ pub struct FrontendConfig {
     /// How long to retry a trade before the client gets an error.
     pub trade_deadline_ms: u64,
     pub read_consistency: ReadConsistency,
-    /// The maximum number of trades and order reads that can wait at the same time. Each client gets a share.
+    /// The maximum number of pending trades and order reads. Each client gets a share.
     pub queued_trades_max: usize,
     /// The maximum number of concurrent client connections; 3,000 if not set.
     pub connections_max: Option<usize>,
-    /// How long a client's connection can be idle before it is closed.
+    /// The idle timeout for client connections.
     pub idle_timeout_ms: u64,
     /// Enables the dashboard at `/ui`.
     pub ui: bool,
-    /// The host name that clients use. Listeners without TLS refuse names that the configuration does not have.
+    /// The host name that clients use. Listeners without TLS reject names that are not in the configuration.
     pub public_name: Option<String>,
 }
 
@@ -148,10 +149,10 @@ impl Default for CatalogConfig {
     }
 }
 
-/// The timing of the leases (see `docs/internals/leases.md`). All servers use the defaults.
+/// Lease timing (see `docs/internals/leases.md`). All servers use the defaults.
 ///
 /// These values are part of the protocol. A new leader, a restarted replica and a restarted catalog each wait one TTL
-/// for leases that another process has granted. If that process had a longer TTL, a cache could return an old quantity.
+/// for leases granted by another process. If that process had a longer TTL, a cache could return a stale quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
     /// The lease duration. At least three times `renew_ms`.
@@ -174,12 +175,12 @@ impl LeaseConfig {
         Duration::from_millis(self.ttl_ms)
     }
 
-    /// How often a lease holder asks for a new one.
+    /// How often a lease holder renews its lease.
     pub fn renew_every(&self) -> Duration {
         Duration::from_millis(self.renew_ms)
     }
 
-    /// Whether this process has stalled, given that a timer of one renewal interval really `took` this long. The timer
+    /// Whether this process stalled, given that a timer of one renewal interval actually `took` this long. The timer
     /// may be late by a tenth of the lease duration.
     pub fn is_stall(&self, took: Duration) -> bool {
         took > self.renew_every() + self.ttl() / 10
@@ -213,14 +214,14 @@ impl LeaderPreference {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTuning {
-    /// The shortest election timeout.
+    /// The minimum election timeout.
     pub election_timeout_ms: u64,
     /// After this time without a message from the leader, a majority of the replicas can replace it.
     pub leader_silence_ms: u64,
     pub leader_preference: LeaderPreference,
     /// The number of log entries between two snapshots.
     pub snapshot_every_entries: u64,
-    /// The number of log entries to keep after a snapshot, for followers that lag.
+    /// The number of log entries to keep after a snapshot, for lagging followers.
     pub log_kept_entries: u64,
     /// When the log grows beyond this size, the replica purges its older half.
     pub log_bytes_max: u64,
@@ -240,10 +241,10 @@ impl Default for RaftTuning {
 }
 
 impl RaftTuning {
-    /// How often the leader sends heartbeats. Followers time out by their own settings, so a leader has no choice here.
+    /// The heartbeat interval. It is fixed because followers time out according to their own settings.
     pub const HEARTBEAT_MS: u64 = 50;
 
-    /// The longest election timeout. Without a range to choose from, candidates would keep splitting the vote (Raft
+    /// The maximum election timeout. Without a range to choose from, candidates would keep splitting the vote (Raft
     /// paper, section 5.2).
     pub fn election_timeout_max_ms(&self) -> u64 {
         2 * self.election_timeout_ms
@@ -290,11 +291,11 @@ pub struct AuthConfig {
     pub anonymous_reads: bool,
 }
 
-/// One section `[[replica]]`: the id of a replica, and the addresses of its three listeners.
+/// A `[[replica]]` section: a replica's id and its three listener addresses.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The replica id. Ids start at 1, and no two replicas have the same.
+    /// The replica id. Ids start at 1 and must be unique.
     pub id: ReplicaId,
     /// For trades, reads and health checks.
     pub service: Address,
@@ -319,7 +320,7 @@ impl ClusterConfig {
     }
 
     /// Checks what the types cannot: that ids and addresses are unique, and that numbers are in range. Call it again
-    /// after a flag has overridden a setting. The replicas must be sorted by id.
+    /// after a flag overrides a setting. The replicas must be sorted by id.
     pub fn check(&self) -> Result<(), ConfigError> {
         let fail = |text: String| Err(ConfigError(text));
         if self.replicas.is_empty() {
@@ -334,7 +335,7 @@ impl ClusterConfig {
         let mut users: HashMap<Address, String> = HashMap::new();
         for (address, user) in self.addresses() {
             if address.port() == 0 {
-                // With port 0, the system chooses a free port, so several listeners may have this address.
+                // With port 0, the OS chooses a free port, so several listeners may share this address.
                 continue;
             }
             if let Some(other) = users.insert(address.clone(), user.clone()) {
@@ -342,7 +343,7 @@ impl ClusterConfig {
             }
         }
         let Self { frontend, raft, .. } = self;
-        // These timeouts span several heartbeats, so that one late message starts no election.
+        // These timeouts span several heartbeats, so that one late message does not trigger an election.
         let raft_timeouts = 4 * RaftTuning::HEARTBEAT_MS..=30_000;
         for (name, value, range) in [
             ("raft.election_timeout_ms", raft.election_timeout_ms, raft_timeouts.clone()),
@@ -407,7 +408,7 @@ pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| toml_error(text, error))
 }
 
-/// Rewrites an error of the TOML parser as one line, with the line number in `text` and the name of the setting.
+/// Rewrites a TOML parse error as one line, with the line number in `text` and the setting name.
 pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError {
     let span = error.span().unwrap_or_default();
     let line = text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
@@ -417,8 +418,8 @@ pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError 
         }
         message => explain_serde(message, "a table").replace(" field `", " setting `"),
     };
-    // The parser reveals the name of the setting only in its message. With the input removed, that message ends with
-    // "in `NAME`" instead of showing an excerpt of the file, so the name can be cut out.
+    // The parser exposes the setting name only in its message. With the input removed, that message ends with "in
+    // `NAME`" instead of showing an excerpt of the file, so the name can be extracted.
     error.set_input(None);
     let shown = error.to_string();
     let Some((_, setting)) = shown.trim_end().rsplit_once("\nin `") else {

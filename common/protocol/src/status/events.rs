@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Event)]
 pub struct RaftEvent {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub unix_ms: u64,
     /// The replica's term at that time.
     pub term: u64,
@@ -25,8 +25,8 @@ pub struct RaftEvent {
 }
 
 /// What happened.
-// After a release, event files and replicas of that version have these variants and fields. Then rename or remove none,
-// and give new fields `#[serde(default)]`.
+// Once released, these variants and fields appear in event files and on running replicas. Never rename or remove them
+// after that, and give new fields `#[serde(default)]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventDetails {
@@ -36,23 +36,23 @@ pub enum EventDetails {
     SetAside { directory: String, reason: String },
     /// The replica is shutting down.
     Stopping,
-    /// The replica began a new term as a candidate, and voted for itself.
+    /// The replica started a new term as a candidate and voted for itself.
     StoodForElection,
-    /// The replica found the leader lost, and stood for election.
+    /// The replica detected the loss of its leader and stood for election.
     LeaderLost {
         leader: u64,
         /// Whether the leader's process is gone; otherwise the leader does not respond.
         exited: bool,
     },
-    /// The replica gave a candidate its vote for `term`. A pre-vote only says that it would.
+    /// The replica granted a candidate its vote for `term`. A pre-vote only says that it would.
     Voted { candidate: u64, term: u64, is_pre_vote: bool },
-    /// The replica refused a candidate its vote or pre-vote for `term`.
+    /// The replica denied a candidate its vote or pre-vote for `term`.
     VoteRefused { candidate: u64, term: u64, is_pre_vote: bool, refusal: Refusal },
     /// The replica became the leader.
     Elected,
-    /// The new leader has applied an entry of its own term, and accepts trades.
+    /// The new leader applied an entry of its own term and accepts trades.
     Ready,
-    /// A frontend has chosen this leader. `checks` is what it knew of each voter, highest id first.
+    /// A frontend chose this leader. `checks` is what it knew of each voter, highest id first.
     FoundByFrontend { checks: Vec<HealthCheck> },
     /// No majority stores this leader's entries, or this follower reaches neither a leader nor a majority.
     QuorumLost,
@@ -80,33 +80,33 @@ pub enum EventDetails {
     SnapshotInstalled { from: u64, index: u64, bytes: u64 },
     /// The set of voters changed.
     VotersChanged { voters: Vec<u64> },
-    /// The replica lost its vote, or has none yet.
+    /// The replica lost its vote, or does not have one yet.
     BecameLearner,
     /// The leader adds a learner.
     AddingLearner { replica: u64 },
-    /// The leader makes a learner a voter.
+    /// The leader promotes a learner to voter.
     Promoting { replica: u64 },
     /// The leader removes a member.
     Removing { replica: u64 },
-    /// After a start, a pause or a partition, the replica has applied all that the leader had committed.
+    /// After a start, a pause or a partition, the replica applied everything that the leader had committed.
     CaughtUp { result: CaughtUp },
     /// A follower stopped responding.
     FollowerLost { replica: u64, reason: String },
     /// A follower responds again.
     FollowerBack { replica: u64, silent_ms: u64 },
-    /// `bazaar cluster isolate` has cut the replica off from the other replicas.
+    /// `bazaar cluster isolate` cut the replica off from the other replicas.
     Isolated,
-    /// `bazaar cluster heal` has ended that.
+    /// `bazaar cluster heal` ended the isolation.
     Healed,
-    /// `bazaar cluster resume` has ended a pause.
+    /// `bazaar cluster resume` ended a pause.
     Resumed,
-    /// An event of another version, which only its sentence describes.
+    /// An event from another version; only its description is available.
     #[default]
     #[serde(other)]
     Other,
 }
 
-/// How a replica has caught up.
+/// How a replica caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CaughtUp {
     /// The leader at that time, which may be the replica itself.
@@ -115,7 +115,7 @@ pub struct CaughtUp {
     pub by_snapshot: bool,
     /// How many entries it received and applied, not counting those in a snapshot.
     pub entries: u64,
-    /// The last entry that it has applied.
+    /// The last applied entry.
     pub index: u64,
     /// The time since it first heard from the leader.
     pub took_ms: u64,
@@ -159,7 +159,7 @@ pub enum CheckResult {
     /// The replica is a follower or a learner.
     Follower,
     Candidate,
-    /// The replica last reported that it leads, but it is not ready or has an older term.
+    /// The replica last reported being the leader, but it is not ready or has an older term.
     StaleLeader,
     Leader,
 }
@@ -207,13 +207,13 @@ impl fmt::Display for Refusal {
             Self::NewerLog { last } => {
                 write!(f, "its own log is newer, and ends with entry {} of term {}", last.index, last.term)
             }
-            Self::HasLeader { leader } => write!(f, "it still takes replica {leader} for the leader"),
+            Self::HasLeader { leader } => write!(f, "it still considers replica {leader} the leader"),
         }
     }
 }
 
 impl RaftEvent {
-    /// Creates an event, and derives its sentence and its category from `details`.
+    /// Creates an event, deriving its description and category from `details`.
     pub fn new(unix_ms: u64, term: u64, details: EventDetails) -> Self {
         Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
     }
@@ -230,7 +230,7 @@ impl RaftEvent {
 }
 
 impl EventDetails {
-    /// The category of this event, as in the field `kind` of `RaftEvent`.
+    /// The category of this event, as in the `kind` field of `RaftEvent`.
     fn kind(&self) -> &'static str {
         match self {
             Self::Started { .. } | Self::SetAside { .. } | Self::Stopping | Self::Resumed => "process",

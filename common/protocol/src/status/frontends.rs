@@ -1,4 +1,4 @@
-//! Finds the frontends and their faulty links in the reports of the replicas and the catalog. The caller therefore
+//! Finds the frontends and their faulty links from replica and catalog reports. The caller therefore
 //! needs neither a list of the frontends nor a connection to them.
 
 use std::collections::BTreeSet;
@@ -13,14 +13,14 @@ use crate::api::{
 /// A frontend connects to a replica within this many milliseconds after both have started.
 const CONNECT_MS_MAX: u64 = 2_500;
 
-/// Returns all frontends that run or have failed, sorted by address. Frontends that have shut down are left out.
+/// Returns all running or failed frontends, sorted by address. Frontends that shut down gracefully are omitted.
 /// `at_catalog` is the catalog's list of frontends, or `None` if the catalog did not respond.
 pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
     let leader = newest_leader(reports);
     let mut observers: Vec<&Health> = healths(reports).collect();
     if let Some(leader) = leader {
         // Trust only the leader and the reliable voters. A partitioned follower would blame all frontends, and
-        // frontends send nothing to a replica without a vote.
+        // frontends send nothing to non-voters.
         let faulty = unreliable(&observers, leader);
         let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
         observers.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
@@ -70,7 +70,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
         observers.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
     let any_is = |state| links.iter().flatten().any(|link| link.state == state);
     if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
-        // No replica has a working link. If any replica was told of a shutdown, the frontend has stopped on purpose.
+        // No replica has a working link. If any replica was notified of a shutdown, the frontend stopped gracefully.
         let problem = "down, or reaches no replica".to_owned();
         return if any_is(LinkState::Stopped) { None } else { Some(FrontendReport::new(address, Some(problem))) };
     }
@@ -86,7 +86,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
                     problems.push(format!("keeps losing contact with replica {id}"));
                 }
             }
-            // The frontend or the replica has just started, so the missing link is no problem yet.
+            // The frontend or the replica has just started, so the missing link is not a problem yet.
             None if !is_overdue(known_ms.min(health.uptime_ms)) => {}
             Some(_) | None => {
                 report.unreachable.insert(id);

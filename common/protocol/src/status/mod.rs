@@ -24,7 +24,7 @@
 //! ```text
 //! health, at once      Unavailable: no leader: 2 voting replicas reachable; replica 3 is down (refused), ...
 //! events of replica 2  LeaderLost at 20 ms, Elected at 25 ms, Ready at 28 ms
-//! failover             replica 2 noticed, asked for votes, got that of replica 1, and leads term 8
+//! failover             replica 2 noticed, asked for votes, got replica 1's, and leads term 8
 //! health, afterwards   Degraded: replica 2 leads term 8; cannot lose another replica; replica 3 is down (refused)
 //! ```
 //!

@@ -11,7 +11,7 @@ use crate::{
     status::events::RaftEvent,
 };
 
-/// The Raft state of one replica, as the replica itself knows it.
+/// A replica's local view of its Raft state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftView {
     pub role: Role,
@@ -67,7 +67,7 @@ pub struct VoteView {
 /// The extent of a replica's log, and the terms of its entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogView {
-    /// Index of the first entry that is left.
+    /// Index of the first retained entry.
     #[schema(required)]
     pub first: Option<u64>,
     /// Index of the last entry.
@@ -80,7 +80,7 @@ pub struct LogView {
     pub applied: Option<LogPosition>,
     #[schema(required)]
     pub purged: Option<LogPosition>,
-    /// The first entry of each term in the log, oldest first. If that entry is purged, the first one that is left.
+    /// The first entry of each term in the log, oldest first. If that entry is purged, the first retained one.
     pub terms: Vec<LogPosition>,
 }
 
@@ -98,7 +98,7 @@ impl LogView {
         let committed = self.committed?;
         if entry.index > committed.index {
             // The entry lies beyond the committed part. Terms never decrease within a log, so an entry with an older
-            // term than the last committed one can never be committed there. Otherwise its fate is still open.
+            // term than the last committed one can never be committed there. Otherwise it is still undecided.
             return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
         }
         // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
@@ -115,7 +115,7 @@ impl LogView {
     }
 }
 
-/// What has become of a log entry, according to all replicas that could be asked.
+/// The fate of a log entry, according to all reachable replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EntryState {
@@ -123,7 +123,7 @@ pub enum EntryState {
     Committed,
     /// No replica knows the entry to be committed. It will be either committed or overwritten.
     Uncommitted,
-    /// The entry contradicts the committed log, and will be overwritten.
+    /// The entry conflicts with the committed log and will be overwritten.
     Conflicting,
     /// The entry was either committed or overwritten long ago. The replicas that could tell have purged that part of
     /// their logs.
@@ -154,7 +154,7 @@ impl EntryState {
     }
 }
 
-/// The members, and the log entry that made them so.
+/// The membership, and the log entry that established it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MembershipView {
     #[schema(required)]
@@ -171,10 +171,10 @@ pub struct FollowerView {
     /// Index of the last log entry that the follower is known to have.
     #[schema(required)]
     pub matched: Option<u64>,
-    /// Log entries that the follower lacks.
+    /// Log entries that the follower is missing.
     #[schema(required)]
     pub lag: Option<u64>,
-    /// For how many milliseconds the follower has lacked the first of them.
+    /// How long the follower has been missing the first of them, in milliseconds.
     #[schema(required)]
     pub lag_ms: Option<u64>,
     /// Why the follower does not respond or catch up.
@@ -194,9 +194,9 @@ pub struct SnapshotStart {
 /// Disk space that a replica uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskView {
-    /// The size of the log's files.
+    /// The size of the log files.
     pub log_bytes: u64,
-    /// The size of the state's files. The newest orders are only in the log and in memory.
+    /// The size of the state files. The newest orders are only in the log and in memory.
     pub state_bytes: u64,
     /// That size, divided by the number of orders in those files. `null` while they have none.
     #[schema(required)]
@@ -237,7 +237,7 @@ pub struct StoppedLog {
     pub purged: Option<LogPosition>,
     pub applied: Option<LogPosition>,
     pub entries: Vec<StoppedEntry>,
-    /// Why the log lacks entries or a vote that it once had.
+    /// Why the log is missing entries or a vote that it once had.
     pub corruption: Option<String>,
 }
 

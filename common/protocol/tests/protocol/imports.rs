@@ -67,8 +67,8 @@ fn a_value_that_could_be_changed_or_lost_is_an_error() {
         assert!(error.contains(expected), "{file:?}: {error}");
     };
     fails("PK\x03\x04\0\0", "save it as CSV");
-    fails("name,prise,quantity\nA,1,1", "line 1: the header lacks price (other columns: \"prise\")");
-    fails("name,price,quantity,max_qty\nA,1,1,5", "lacks max_quantity");
+    fails("name,prise,quantity\nA,1,1", "line 1: the header is missing price (other columns: \"prise\")");
+    fails("name,price,quantity,max_qty\nA,1,1,5", "is missing max_quantity");
     fails("name,price,Price,quantity\nA,1,2,1", "2 columns for price");
     for price in
         ["0.125", "1.00000001", "1E+03", "1e3", "-1", "(1)", "5%", "1,50", "1.500", "1,234.50", "$1", "NaN", ""]
@@ -134,5 +134,5 @@ fn an_update_has_only_the_values_in_the_file() {
     assert!(error.contains("None"), "{error}");
     let row = read("name,max_quantity,max_per_account\nA,none,").unwrap().stocks[0];
     assert_eq!((row.values, row.to_list()), (Update { max_quantity: Some(None), ..Update::default() }, None));
-    assert!(read("name,prise\nA,1").unwrap_err().to_string().contains("lacks a price, a quantity or a rule"));
+    assert!(read("name,prise\nA,1").unwrap_err().to_string().contains("is missing a price, a quantity or a rule"));
 }

@@ -222,7 +222,7 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
         "line 4: expected a whole number from 1 to 1000000000000000, in digits only, got \"0\"",
         "line 5: price must look like 1234.50: digits, a point, and at most two decimals, got \"free\"",
         "line 6: the quantity of 7 exceeds max_quantity, which is 5",
-        "line 7: stock A is already in line 2",
+        "line 7: stock A is already on line 2",
     ];
     assert_eq!(error(csv), expected.join("; "));
     for empty in ["", "# nothing\n", "name,price,quantity\n", "stock = []"] {

@@ -34,16 +34,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
 
-/// The first bytes of every backup file.
+/// The magic bytes at the start of every backup file.
 pub const MAGIC: [u8; 8] = *b"BAZAARBK";
-/// A user gives this file name to read a backup from stdin, or to write one to stdout.
+/// The file name that selects stdin for reading a backup, or stdout for writing one.
 pub const STANDARD_STREAM: &str = "-";
 const FORMAT: u32 = 1;
-/// The largest manifest that is written or read. It is enough for a snapshot with the maximum number of files.
+/// The maximum manifest size for reads and writes, enough for a snapshot with the maximum number of files.
 const MANIFEST_BYTES_MAX: u32 = 64 * 1024 * 1024;
 const READ_BYTES: usize = 256 * 1024;
 
-/// The table of contents of a backup: where and when it was taken, and which files it has.
+/// The table of contents of a backup: where and when it was taken, and which files it contains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub cluster_id: String,
@@ -65,7 +65,7 @@ pub struct Manifest {
     pub files: Vec<SnapshotFile>,
 }
 
-/// A backup whose checksums are all correct.
+/// A backup with verified checksums.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Verified {
     #[serde(flatten)]
@@ -97,21 +97,21 @@ pub struct Recovered {
     pub restored: Restored,
     /// Whether the new cluster is certain to have every operation that the old one acknowledged.
     pub complete: bool,
-    /// The data directories that were read, beginning with the one that has the newest log.
+    /// The data directories that were read, starting with the one with the newest log.
     pub sources: Vec<RecoverySource>,
     /// States, log entries and directories that were not used, each with the reason.
     pub skipped: Vec<String>,
-    /// The voters of the old cluster of which no intact log was read.
+    /// The voters of the old cluster for which no intact log was read.
     pub unread_voters: BTreeSet<ReplicaId>,
     /// The position of the newest log entry that any source knows of, if the recovery could not reach that entry.
-    /// `None` if the recovery has reached it.
+    /// `None` if the recovery reached it.
     pub lost_through: Option<LogPosition>,
     /// The number of orders that a source knew to be committed.
     pub committed_orders: u64,
     pub last_order_time: Option<Timestamp>,
 }
 
-/// A data directory that a recovery has read.
+/// A data directory read during recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverySource {
     pub directory: String,
@@ -192,7 +192,7 @@ pub struct Archive<F: Files> {
     hasher: blake3::Hasher,
 }
 
-/// The part of the backup file that an [`Archive`] is producing at the moment.
+/// The part of the backup file that an [`Archive`] is currently producing.
 #[derive(Debug)]
 enum Part<R> {
     Header(Cursor<Vec<u8>>),
@@ -213,8 +213,8 @@ impl<F: Files> Archive<F> {
         })
     }
 
-    /// Moves on to the next file, or to the trailer after the last file. Fails if the file that has just ended was
-    /// shorter than the manifest says.
+    /// Advances to the next file, or to the trailer after the last file. Fails if the previous file was shorter than
+    /// the manifest says.
     fn next_part(&mut self) -> io::Result<Part<F::File>> {
         if let Part::File(file) = &self.part
             // `limit` is the number of bytes that the manifest declares, but that were not read.
@@ -300,7 +300,8 @@ pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
 fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     let mut magic = [0; MAGIC.len()];
     let found = input.read_up_to(&mut magic)?;
-    // Compare only the bytes that exist, so that a very short backup is reported as truncated and not as foreign.
+    // Compare only the bytes that exist, so that a very short backup is reported as truncated rather than as the wrong
+    // file type.
     if magic[..found] != MAGIC[..found] {
         return Err(ArchiveError::Foreign);
     }
@@ -316,7 +317,7 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
         return Err(ArchiveError::Corrupt("the manifest is too large".into()));
     }
     let mut text = Vec::new();
-    // `length` may be wrong, so allocate memory only for bytes that exist.
+    // `length` may be corrupt, so allocate memory only for bytes that exist.
     let read = input.by_ref().take(length.into()).read_to_end(&mut text).map_err(ArchiveError::Unreadable)?;
     if read < length as usize {
         return Err(truncated_header());
@@ -383,7 +384,7 @@ impl<R: Read> Read for Input<R> {
 }
 
 impl<R: Read> Input<R> {
-    /// Reads some bytes into `buffer` and returns their number, which is 0 at the end of the input.
+    /// Reads some bytes into `buffer` and returns the count, which is 0 at the end of the input.
     fn read_some(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
         loop {
             match self.read(buffer) {
@@ -405,13 +406,13 @@ impl<R: Read> Input<R> {
         Ok(filled)
     }
 
-    /// Fills `buffer` completely. If the input ends before that, the error names `part` as the place.
+    /// Fills `buffer` completely. On early EOF, the error mentions `part`.
     fn read_all(&mut self, buffer: &mut [u8], part: &str) -> Result<(), ArchiveError> {
         let found = self.read_up_to(buffer)?;
         if found == buffer.len() { Ok(()) } else { Err(ArchiveError::Truncated(part.into())) }
     }
 
-    /// Reads one big-endian number of the header.
+    /// Reads one big-endian integer from the header.
     fn read_u32(&mut self) -> Result<u32, ArchiveError> {
         let mut bytes = [0; 4];
         self.read_all(&mut bytes, "the header")?;

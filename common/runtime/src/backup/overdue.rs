@@ -11,11 +11,11 @@ use std::{
 
 use crate::telemetry::warnings::{self, Topic};
 
-/// One backup a day, with room for the timer's random delay and for a long backup.
+/// One backup a day, with slack for the timer's jitter and for a long backup.
 const AGE_MAX: Duration = Duration::from_hours(30);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// Warns while there is a directory `backups` beside the data directory, but no recent backup in it. Never returns.
+/// Warns while there is a `backups` directory next to the data directory, but no recent backup in it. Never returns.
 pub async fn watch(data: &Path) {
     loop {
         let directory = data.with_file_name("backups");
@@ -31,12 +31,12 @@ fn warning(directory: &Path, now: SystemTime) -> Option<String> {
     let backups =
         fs::read_dir(directory).ok()?.flatten().filter(|file| file.path().extension() == Some("backup".as_ref()));
     let newest = backups.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
-    // If no backup has ever succeeded, the time counts from the first attempt, which has made the directory.
+    // If no backup has ever succeeded, measure from the first attempt, which created the directory.
     let age = now.duration_since(newest.or_else(|| directory.metadata().ok()?.created().ok())?).ok()?;
     (age > AGE_MAX).then(|| {
         let directory = directory.display();
         let hours = age.as_secs() / 3_600;
-        format!("{directory} has had no backup for {hours} hours; see \"Take one every day\" in docs/guides/backup.md")
+        format!("{directory} has had no backup for {hours} hours; see \"Daily backups\" in docs/guides/backup.md")
     })
 }
 

@@ -44,7 +44,7 @@ impl Tls {
             let message = match request.extensions().get::<Peer>() {
                 Some(Peer(identity)) if permits(*identity) => return next.run(request).await,
                 Some(Peer(identity)) => format!("the certificate of {identity} does not permit this request"),
-                // The request has no identity, because this listener does not ask its clients for certificates.
+                // The request has no identity, because this listener does not request client certificates.
                 None => "only processes of this cluster can send this request".to_owned(),
             };
             reject(ApiError::new(ErrorKind::Forbidden, message), &request)
@@ -94,7 +94,7 @@ pub fn may_have_client_key(request: &Request) -> bool {
 }
 
 /// Stores the sender in the request, for its handler. Returns the client to which the request is charged: the name of
-/// its token, or without a token, the address of its connection.
+/// its token, or without a token, the remote address.
 pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
     let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
     request.extensions_mut().insert(sender);

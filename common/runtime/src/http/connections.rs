@@ -18,8 +18,7 @@ use crate::{
 /// stays open is busy, so the client's next connection is asked.
 const CLOSE_NEXT_AFTER: Duration = Duration::from_millis(50);
 
-/// The limited number of connections that a listener may have open. Each open connection holds one [`Slot`]. Cheap to
-/// clone.
+/// A listener's connection limit. Each open connection holds one [`Slot`]. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Slots {
     pool: Pool,
@@ -30,15 +29,15 @@ pub(crate) struct Slots {
 /// The list of a listener's open connections.
 #[derive(Default)]
 struct Open {
-    /// The connections that were not asked to close yet, oldest first.
+    /// The connections not yet asked to close, oldest first.
     by_client: HashMap<Client, BTreeMap<u64, CancellationToken>>,
     /// The number of connections opened so far. Each connection is identified by its number.
     count: u64,
 }
 
-/// The right to keep a connection open.
+/// A permit for one open connection.
 pub(crate) struct Slot {
-    /// Cancelled when the connection must close after its current request: at the shutdown, or to make room.
+    /// Cancelled when the connection must close after its current request: at shutdown, or to free a slot.
     pub(crate) closing: CancellationToken,
     slots: Slots,
     number: u64,
@@ -61,8 +60,8 @@ impl Slots {
     /// no slot becomes free in time.
     pub(crate) async fn replace_oldest(&self) -> Option<Slot> {
         let client = Client::current();
-        // This future never ends. It keeps asking the client's connections to close, until the `select!` below gets a
-        // slot or gives up.
+        // This future never completes. It keeps asking the client's connections to close, until the `select!` below
+        // gets a slot or gives up.
         let closing = async {
             let mut excess = self.pool.excess(&client);
             loop {
@@ -71,7 +70,7 @@ impl Slots {
                     REFUSED_CONNECTIONS.counter().increment(1);
                     closing.cancel();
                 }
-                // Close the whole excess at once, then one more after each pause, in case those were busy.
+                // Close all excess connections immediately, then one more after each pause, in case those were busy.
                 excess = excess.saturating_sub(1);
                 if excess == 0 {
                     tokio::time::sleep(CLOSE_NEXT_AFTER).await;
@@ -102,7 +101,7 @@ impl Slots {
 }
 
 impl Drop for Slot {
-    /// Removes the connection from the list of open ones, and forgets its client if that has no other connection.
+    /// Unregisters the connection, and forgets its client if this was the client's last one.
     fn drop(&mut self) {
         let mut open = self.slots.open();
         if let Some(own) = open.by_client.get_mut(self.share.client()) {

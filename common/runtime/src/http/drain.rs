@@ -21,10 +21,9 @@ use tokio::{
     time::timeout,
 };
 
-/// If more than this is left of a body, the connection is closed instead of reading it all.
+/// If more than this remains of a body, the connection is closed instead of drained.
 const DISCARDED_BYTES_MAX: u32 = 64 * 1024 * 1024;
-/// One permit for each byte that all connections together can discard at the same time. Connections that get no permits
-/// are closed.
+/// One permit per byte being drained, shared by all connections. Connections that get no permits are closed.
 static DISCARD_PERMITS: Semaphore = Semaphore::const_new(1024 * 1024 * 1024);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,12 +44,12 @@ where
 /// Receives the part of a body that the handler did not read.
 pub(super) struct BodyWatch {
     unread: oneshot::Receiver<Unread>,
-    /// Whether the client has sent the `Expect` header, and so waits for '100 Continue' before it sends the body.
+    /// Whether the client sent the `Expect` header, and so waits for '100 Continue' before it sends the body.
     awaits_continue: bool,
 }
 
 impl BodyWatch {
-    /// Discards the rest of the body in the background. If the connection cannot be used again, says so in the response.
+    /// Drains the rest of the body in the background. If the connection cannot be reused, says so in the response.
     pub(super) fn discard(mut self, response: &mut Response) {
         // If the handler has not dropped an unfinished body, there is nothing to discard.
         let Ok(Unread { body, is_begun }) = self.unread.try_recv() else { return };
@@ -59,7 +58,7 @@ impl BodyWatch {
         let is_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
         let length = body.size_hint();
         let length_max = length.upper().and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(u32::MAX);
-        // Discarding needs one permit for each byte that may still come. Without permits, the body is not read.
+        // Draining needs one permit per byte that may still arrive. Without permits, the body is not read.
         let permits =
             if is_sent { DISCARD_PERMITS.try_acquire_many(length_max.min(DISCARDED_BYTES_MAX)).ok() } else { None };
         // Close the connection if the body will not be discarded, arrives too slowly, or is too large. The end of such
@@ -87,14 +86,14 @@ async fn drain(mut body: Body) {
     }
 }
 
-/// The rest of a request body that the handler has dropped.
+/// The remainder of a request body that the handler dropped.
 struct Unread {
     body: Body,
-    /// Whether the handler has started to read the body. If so, a client that asked for '100 Continue' has received it.
+    /// Whether the handler has started reading the body. If so, a client that asked for '100 Continue' has received it.
     is_begun: bool,
 }
 
-/// A body that is returned to the middleware when the handler drops it before its end.
+/// A body that is returned to the middleware when the handler drops it before EOF.
 struct ReclaimableBody {
     body: Body,
     is_begun: bool,
@@ -105,7 +104,7 @@ impl HttpBody for ReclaimableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
-    /// Reads the next frame of the inner body, and records that the handler has begun to read.
+    /// Reads the next frame of the inner body, and records that the handler has started reading.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -124,7 +123,7 @@ impl HttpBody for ReclaimableBody {
 }
 
 impl Drop for ReclaimableBody {
-    /// Sends the unread rest of the body, if there is any, back to the middleware, which discards it.
+    /// Sends the unread remainder of the body, if any, back to the middleware, which discards it.
     fn drop(&mut self) {
         let Some(returned) = self.returned.take() else { return };
         if !self.body.is_end_stream() {

@@ -22,7 +22,7 @@ impl ApiFailure {
         Self(ApiError::new(kind, message))
     }
 
-    /// Creates an error of the kind `invalid_request`.
+    /// Creates an `invalid_request` error.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self(ApiError::invalid(message))
     }
@@ -69,7 +69,7 @@ pub(super) fn accepts_problem(headers: &HeaderMap) -> bool {
     accept.as_bytes().windows(PROBLEM_MEDIA_TYPE.len()).any(|part| part == PROBLEM_MEDIA_TYPE.as_bytes())
 }
 
-/// Replaces the body of an [`ApiFailure`] by its problem details. Other responses stay as they are.
+/// Replaces the body of an [`ApiFailure`] with its problem details. Other responses are unchanged.
 pub(super) fn render_as_problem(response: &mut Response) {
     let Some(error) = response.extensions().get::<ApiError>() else { return };
     let body = json_line(&Problem::of(error));
@@ -78,7 +78,7 @@ pub(super) fn render_as_problem(response: &mut Response) {
     *response.body_mut() = body.into();
 }
 
-/// An error as in RFC 9457.
+/// An error in RFC 9457 format.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Problem {
     #[schema(pattern = "^urn:bazaar:error:[a-z_]+$")]
@@ -102,7 +102,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    /// Converts an error to the RFC 9457 format. The fields `leader` and `cluster_id` are left out.
+    /// Converts an error to the RFC 9457 format. The fields `leader` and `cluster_id` are omitted.
     pub(crate) fn of(error: &ApiError) -> Self {
         let ApiError {
             code: status,

@@ -23,8 +23,8 @@ use crate::{
     security::{audit::Requester, auth::Sender},
 };
 
-/// The interval at which the speed of a request body is checked. The request fails if the body has arrived more slowly
-/// than [`BODY_BYTES_PER_SECOND_MIN`] during one interval.
+/// How often a request body's transfer rate is checked. The request fails if the body arrives more slowly than
+/// [`BODY_BYTES_PER_SECOND_MIN`] during one interval.
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request body of at most `MAX` bytes.
@@ -42,7 +42,7 @@ impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
 impl<S: Sync> FromRequestParts<S> for Sender {
     type Rejection = ApiFailure;
 
-    /// Gives a handler the sender that the token check has stored in the request. Fails if no such check has run.
+    /// Extracts the sender stored by the token check. Fails if that check did not run.
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
         Ok(Self::of(&parts.extensions)?)
     }
@@ -51,7 +51,7 @@ impl<S: Sync> FromRequestParts<S> for Sender {
 impl<S: Sync> FromRequestParts<S> for Requester {
     type Rejection = ApiFailure;
 
-    /// Tells a handler who has sent the request. Fails on a public listener, which does not record the requester.
+    /// Extracts the requester. Fails on a public listener, which does not record the requester.
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
         let unknown = || ApiFailure::new(ErrorKind::Internal, "the origin of this request is unknown");
         Self::of(&parts.extensions).ok_or_else(unknown)
@@ -63,7 +63,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
     let too_large =
         || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
     if body.size_hint().lower() > bytes_max as u64 {
-        // Reject the announced size before reading, so that a client that sent 'Expect: 100-continue' does not send the
+        // Reject the declared size before reading, so that a client that sent 'Expect: 100-continue' does not send the
         // body at all.
         return Err(too_large());
     }
@@ -73,7 +73,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
     let mut bytes_at_last_deadline = 0;
     loop {
         let Ok(frame) = timeout_at(deadline, body.frame()).await else {
-            // One interval has ended. If enough bytes have arrived during it, the client gets another interval.
+            // The interval elapsed. If enough bytes arrived, the client gets another one.
             if collected.len() - bytes_at_last_deadline < bytes_min {
                 let seconds = BODY_READ_TIMEOUT.as_secs();
                 let message =
@@ -90,7 +90,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
         if collected.len() + piece.len() > bytes_max {
             return Err(too_large());
         }
-        // Copy the bytes instead of keeping the piece. Even a piece of one byte would keep its whole read buffer alive.
+        // Copy the bytes instead of keeping the chunk. Even a one-byte chunk would keep its whole read buffer alive.
         collected.extend_from_slice(piece);
     }
 }
@@ -128,8 +128,8 @@ pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
     }
 }
 
-/// Rejects requests with another media type, several `Content-Type` headers, or a content encoding. `Content-Type` can be
-/// missing.
+/// Rejects requests with another media type, several `Content-Type` headers, or a content encoding. `Content-Type` is
+/// optional.
 pub fn accept_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiFailure> {
     if headers.get_all(header::CONTENT_ENCODING).iter().any(|encoding| encoding != "identity") {
         let message = "unsupported content encoding; send the request body uncompressed";
@@ -144,7 +144,8 @@ pub fn accept_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiFai
     Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message))
 }
 
-/// Whether a `Content-Type` header names the media type `wanted`. Case and parameters such as `charset` are ignored.
+/// Whether a `Content-Type` header specifies the media type `wanted`. Case and parameters such as `charset` are
+/// ignored.
 pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
     let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
     essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
@@ -153,17 +154,17 @@ pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
 /// Returns the key in the `Idempotency-Key` header, or in `X-Idempotency-Key`, as some libraries call it.
 ///
 /// # Errors
-/// If the key is invalid, the header is repeated, the two headers differ, or the name of a header looks like a
-/// misspelling. Guessing could pick another key than the client meant, and its retry would then buy twice.
+/// If the key is invalid, the header is repeated, the two headers differ, or a header name looks misspelt. Guessing
+/// could pick the wrong key, and the client's retry would then buy twice.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
     let mut found = None;
-    // Look at every header whose name resembles the right one, so that a misspelt name is rejected and not ignored.
+    // Check every header whose name resembles the right one, so that a misspelt name is rejected rather than ignored.
     for (name, value) in headers.iter().filter(|(name, _)| name.as_str().contains("idempoten")) {
         if name.as_str().trim_start_matches("x-") != names::IDEMPOTENCY_KEY {
             return Err(ApiFailure::invalid(format!("unknown header {name}; send the key as Idempotency-Key")));
         }
         let key = IdempotencyKey::from_header(value.to_str().unwrap_or_default())?;
-        // A second header is allowed only if it has the other of the two names, and the same key.
+        // A second header is allowed only if it has the alternative name and the same key.
         match found.replace((name, key.clone())) {
             Some((other_name, other)) if other_name == name || other.normalized() != key.normalized() => {
                 return Err(ApiFailure::invalid("the request has more than one Idempotency-Key header"));
@@ -174,15 +175,14 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Ap
     Ok(found.map(|(_, key)| key))
 }
 
-/// Whether the client has tried to send an idempotency key in a header. Such a request may be a retry, so only the
-/// leader can say that it was not applied. An invalid key counts too, because an earlier attempt may have had a valid
-/// one.
+/// Whether the client tried to send an idempotency key in a header. Such a request may be a retry, so only the leader
+/// can say that it was not applied. An invalid key counts too, because an earlier attempt may have had a valid one.
 pub fn has_key_header(headers: &HeaderMap) -> bool {
     !matches!(idempotency_key(headers), Ok(None))
 }
 
-/// Reads the `X-Cluster-Id` header, which names the cluster that issued the order numbers and versions in a message.
-/// Fails if the header is invalid or repeated.
+/// Reads the `X-Cluster-Id` header, which identifies the cluster that issued the order numbers and versions in a
+/// message. Fails if the header is invalid or repeated.
 pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
     let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
@@ -201,7 +201,7 @@ pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Resp
 }
 
 /// Reads the stock version that a trade requires from the `If-Match` header, which holds the `ETag` of the stock. If
-/// the tag names no cluster, the cluster is taken from the `X-Cluster-Id` header.
+/// the tag specifies no cluster, the cluster is taken from the `X-Cluster-Id` header.
 pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, ApiFailure> {
     let named = named_cluster(headers)?;
     let mut tags = headers.get_all(header::IF_MATCH).iter();
@@ -247,7 +247,7 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
         axum::extract::Query::try_from_uri(&parts.uri).map(|query| Self(query.0)).map_err(|error| {
-            // The error itself only says that the query string is wrong; its source says why.
+            // The error itself only says that the query string is invalid; its source says why.
             let reason = error.source().map_or_else(|| error.body_text(), ToString::to_string);
             let reason = reason.replace("invalid digit found in string", "expected a whole number");
             ApiFailure::invalid(format!("invalid query string: {reason}"))

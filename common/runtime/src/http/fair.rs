@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpStream, sync::Notify, time::timeout};
 
-/// How long a request waits for its share. Waiting slows a client down; after a quick rejection it would retry
+/// How long a request waits for its share. Waiting applies backpressure; after a quick rejection it would retry
 /// immediately, which costs more.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A request counts as small if this many requests of its size fit into the pool.
@@ -20,8 +20,8 @@ const SMALL_PER_POOL: usize = 512;
 /// A client that holds nothing yet may take more than its usual share with one request. But more than the pool's size
 /// divided by this number must stay free, for requests of a single unit.
 const RESERVES_PER_POOL: usize = 64;
-/// A client that takes units one at a time may hold this many for each unit that stays free. A client that is alone
-/// thus gets seven eighths of the pool.
+/// A client that takes units one at a time may hold this many for each unit that stays free. A lone client thus gets
+/// seven eighths of the pool.
 const SINGLES_PER_FREE: usize = 7;
 
 tokio::task_local! {
@@ -49,7 +49,7 @@ impl Client {
     /// Returns the client for an IP address. All IPv6 addresses of one /64 network count as one client.
     fn at(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
-            // Clear the last 64 bits. A machine can choose them freely, and could otherwise pose as many clients.
+            // Clear the last 64 bits. A machine can choose them freely, and could otherwise appear as many clients.
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address => address,
         })
@@ -67,11 +67,11 @@ impl Client {
     }
 }
 
-/// A number of units, such as connections, bytes or places in a queue. Cheap to clone.
+/// A pool of units, such as connections, bytes or queue slots. Cheap to clone.
 ///
 /// What a client may hold depends on what is still free. Alone, it gets half of the pool for large requests, two thirds
-/// for small ones, and seven eighths for single units. So others find room, and so do its own smaller requests. Clients
-/// that all want more of the same size end up with equal shares.
+/// for small ones, and seven eighths for single units. This leaves capacity for other clients and for its own smaller
+/// requests. Clients that all want more of the same size end up with equal shares.
 #[derive(Debug, Clone)]
 pub struct Pool(Arc<PoolState>);
 
@@ -91,15 +91,14 @@ struct PoolUsage {
     free: usize,
     /// The number of units that each client holds. Clients that hold none have no entry.
     held: HashMap<Client, usize>,
-    /// The queues in which requests are waiting; an empty queue is removed. Only the first request of a queue competes
-    /// for free units, so a client gains nothing from sending many. The limit on connections bounds the number of
-    /// waiting requests.
+    /// The wait queues; an empty queue is removed. Only the head of a queue competes for free units, so a client gains
+    /// nothing from sending many. The connection limit bounds the number of waiting requests.
     queues: HashMap<QueueKey, Queue>,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The request that holds this lock is the first in the queue. The others wait for the lock in order of arrival.
+    /// The request holding this lock is the head of the queue. The others acquire it in FIFO order.
     first: Arc<tokio::sync::Mutex<()>>,
     /// The number of requests in the queue, including the first.
     waiters: usize,
@@ -117,7 +116,7 @@ impl Pool {
         self.0.size
     }
 
-    /// The units that all clients hold together.
+    /// The total units held by all clients.
     pub fn used(&self) -> usize {
         self.size() - self.state().free
     }
@@ -127,7 +126,7 @@ impl Pool {
         self.try_take(client, 1)
     }
 
-    /// Returns how many units the client must give back before it may take another single unit. This can be more than
+    /// Returns how many units the client must release before it may take another single unit. This can be more than
     /// one, because a client's share shrinks when other clients take units.
     pub fn excess(&self, client: &Client) -> usize {
         let state = self.state();
@@ -155,7 +154,7 @@ impl Pool {
         Box::pin(timeout(WAIT_MAX, self.wait(key, units))).await.ok()
     }
 
-    /// Joins the queue `key`. Once this request is the first in it, tries to take the units whenever some are returned.
+    /// Joins the queue `key`. Once this request reaches the head, tries to take the units whenever some are released.
     async fn wait(&self, key: QueueKey, units: usize) -> Share {
         let first = {
             let mut state = self.state();
@@ -163,11 +162,11 @@ impl Pool {
             queue.waiters += 1;
             Arc::clone(&queue.first)
         };
-        // Dropping `waiter` leaves the queue, also if this future is cancelled.
+        // Dropping `waiter` leaves the queue, even if this future is cancelled.
         let waiter = Waiter { pool: self, key };
         let _first = first.lock().await;
         loop {
-            // Subscribe before trying, so that we also notice units that are returned right after the attempt.
+            // Subscribe before trying, so that we do not miss units released right after the attempt.
             let released = self.0.released.notified();
             if let Some(share) = self.try_take(&waiter.key.0, units) {
                 return share;
@@ -187,7 +186,7 @@ impl Pool {
             // The limit is at least 1, so that a client that holds nothing can take even the last free unit.
             1 => free.saturating_mul(SINGLES_PER_FREE).max(1),
             // A client that holds nothing else gets its request as long as a small reserve stays free. Otherwise the
-            // small requests of a few other clients could keep a large request out.
+            // small requests of a few other clients could starve a large request.
             _ if held == units && free > self.size() / RESERVES_PER_POOL => units,
             // With small requests, a client may hold twice as much as stays free. With large ones, only as much.
             _ if units <= self.size() / SMALL_PER_POOL => free.saturating_mul(2),
@@ -213,7 +212,7 @@ struct Waiter<'a> {
 }
 
 impl Drop for Waiter<'_> {
-    /// Leaves the queue, and removes the queue if no other request waits in it.
+    /// Leaves the queue, removing it if it is now empty.
     fn drop(&mut self) {
         let mut state = self.pool.state();
         let queue = state.queues.get_mut(&self.key).expect("a queue exists while a request waits in it");
@@ -255,7 +254,7 @@ impl Share {
 }
 
 impl Drop for Share {
-    /// Returns the units to the pool, and wakes the requests that wait for units.
+    /// Returns the units to the pool and wakes waiting requests.
     fn drop(&mut self) {
         let mut state = self.pool.state();
         state.free += self.units;

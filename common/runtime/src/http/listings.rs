@@ -60,7 +60,7 @@ pub async fn change(
     Ok(response)
 }
 
-/// Generates a unique idempotency key, for a change whose client has sent none.
+/// Generates a unique idempotency key for a change that arrived without one.
 pub fn new_key() -> IdempotencyKey {
     IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }

@@ -41,7 +41,7 @@ use crate::{
 };
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
-/// The limit for all headers of a request together. It is also the size of a connection's read buffer. hyper does not
+/// The maximum total size of a request's headers. It is also the size of a connection's read buffer. hyper does not
 /// enforce that size exactly, so the middleware checks the headers again.
 pub(super) const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// The longest request id that a client may choose. A longer one is replaced by a generated id.
@@ -50,12 +50,12 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// suffixes to it.
 const SHARED_WITH_BYTES_MAX: usize = 64;
 
-/// What a listener for clients does in addition to the steps of all listeners.
+/// The extra middleware steps of a public listener.
 pub trait PublicPolicy: Send + Sync + 'static {
-    /// Rewrites the path of a request to the spelling that the routes use, for example without a slash at the end.
+    /// Rewrites a request path to its canonical form, for example without a trailing slash.
     fn normalize(&self, _request: &mut Request) {}
 
-    /// Returns who sent the request, or the error that it gets instead of reaching its handler.
+    /// Returns the request's sender, or the error to respond with instead of calling the handler.
     fn admit(&self, request: &Request) -> Result<Sender, ApiError>;
 
     /// Counts a response. Called for all of them, including rejections.
@@ -71,10 +71,10 @@ pub struct HttpService {
     audience: Audience,
 }
 
-/// Who uses a listener. This decides which checks its requests pass.
+/// Who uses a listener. This determines which checks apply.
 #[derive(Clone)]
 enum Audience {
-    /// Processes of the cluster, and operators. Each route says whose certificate it requires.
+    /// Cluster processes and operators. Each route specifies whose certificate it requires.
     Internal,
     Public {
         policy: Arc<dyn PublicPolicy>,
@@ -86,7 +86,7 @@ enum Audience {
 }
 
 impl<R: Into<Routes>> From<R> for HttpService {
-    /// Creates the service of an internal listener, for the processes of the cluster and for operators.
+    /// Creates the service of an internal listener, for cluster processes and operators.
     fn from(routes: R) -> Self {
         let Routes { router: routes, parameters } = routes.into();
         let routes = with_fallbacks(routes, "path not found; GET /openapi.json lists all paths");
@@ -95,7 +95,7 @@ impl<R: Into<Routes>> From<R> for HttpService {
 }
 
 impl HttpService {
-    /// The service of a listener for clients. Their requests can start a trace, and all their failures are logged.
+    /// The service of a public listener. Client requests can start a trace, and all their failures are logged.
     pub fn public(routes: impl Into<Routes>, policy: impl PublicPolicy) -> Self {
         let Routes { router: routes, parameters } = routes.into();
         let not_found = "path not found; GET /docs lists the API, GET /ui shows the dashboard if it is enabled";
@@ -106,7 +106,7 @@ impl HttpService {
         Self { routes: with_fallbacks(routes, not_found), parameters: Arc::new(parameters), audience }
     }
 
-    /// Handles one request of `remote`. `hosts` are the names under which the listener may be reached.
+    /// Handles one request from `remote`. `hosts` are the names under which the listener may be reached.
     pub(super) async fn call(&self, request: Request<Incoming>, remote: Remote, hosts: &AllowedHosts) -> Response {
         let started = Instant::now();
         let (mut request, unread_body) = drain::watch(request);
@@ -122,7 +122,7 @@ impl HttpService {
             request.extensions_mut().insert(peer);
         }
 
-        // The handler consumes the request, so keep what the steps after it need.
+        // The handler consumes the request, so keep what later steps need.
         let method = request.method().clone();
         let uri = request.uri().clone();
         let wants_problem = accepts_problem(request.headers());
@@ -146,14 +146,15 @@ impl HttpService {
                 match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
                     Ok(Ok(response)) => response,
                     // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
-                    Err(_panic) => ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service")
-                        .into_response(),
+                    Err(_panic) => {
+                        ApiFailure::new(ErrorKind::Internal, "internal error; see this service's log").into_response()
+                    }
                 }
             };
 
-        // The bytes after an ambiguous request may be a hidden second one. That includes every chunked request: if it
-        // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1).
-        // After an oversized header hyper closes the connection, so we do the same for those that it lets through.
+        // The bytes after an ambiguous request may be a smuggled request. That includes every chunked request: if it
+        // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1). After an
+        // oversized header hyper closes the connection, so we do the same for those that it lets through.
         if framing.is_err() || is_chunked || response.status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -188,26 +189,26 @@ impl HttpService {
         matches!(self.audience, Audience::Public { .. })
     }
 
-    /// Returns the id in the `X-Request-Id` header, or a new id if that one is missing or invalid.
+    /// Returns the id in the `X-Request-Id` header, or a new id if the header is missing or invalid.
     fn request_id(&self, headers: &HeaderMap) -> RequestId {
         let bytes_max = REQUEST_ID_BYTES_MAX + if self.is_public() { 0 } else { SHARED_WITH_BYTES_MAX };
         let sent = headers.get(REQUEST_ID).and_then(|id| RequestId::from_sender(id.as_bytes(), bytes_max));
         sent.unwrap_or_else(RequestId::fresh)
     }
 
-    /// Starts the span of a request, if it is traced. Every listener continues the trace of its caller, but only a
-    /// public listener begins new traces.
+    /// Starts the span of a request, if it is traced. Every listener continues its caller's trace, but only a public
+    /// listener starts new traces.
     fn start_span(&self, request: &Request) -> Option<Span> {
         match TracePoint::read(request.headers()) {
             Some(parent) => Span::serve("request", &parent),
-            // Internal listeners begin no traces. Neither do probes, which would fill the collector with useless ones.
+            // Internal listeners never start traces. Neither do probes, which would flood the collector.
             None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
             None => Span::begin("request"),
         }
     }
 
-    /// Rejects a request whose headers are too large or that comes from another website. On an internal listener, also
-    /// checks the limits of the monitor's certificate and the query parameters.
+    /// Rejects oversized headers and cross-site requests. On an internal listener, also checks the restrictions on the
+    /// monitor's certificate and the query parameters.
     fn check_head(&self, request: &Request, hosts: &AllowedHosts) -> Result<(), ApiError> {
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         if header_bytes > HEADER_BYTES_MAX {
@@ -241,7 +242,7 @@ impl HttpService {
 
 /// Makes `routes` respond to an unknown path with 404 and the message `not_found`, and to an unknown method with 405.
 fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
-    let not_allowed = "method not allowed; the Allow header lists the methods of this path";
+    let not_allowed = "method not allowed; the Allow header lists the supported methods";
     routes
         .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
         .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
@@ -254,7 +255,7 @@ fn set_proxy_headers(headers: &mut HeaderMap) {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cache_control));
     let is_stream = headers.get(header::CONTENT_TYPE).is_some_and(|found| found == "text/event-stream");
     if is_stream {
-        // Otherwise nginx delays events until its buffer is full.
+        // Otherwise nginx holds back events until its buffer is full.
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
 }

@@ -11,7 +11,7 @@
 //! 2. [`middleware`] gives the request an id, and checks its headers (`framing.rs`), its sender (`access.rs`) and its
 //!    query parameters ([`routes`]).
 //! 3. The handler reads the body with the extractors of [`extract`], which limit its size and its time. If the handler
-//!    needs a place in a queue or much memory, it takes a share of a [`fair::Pool`].
+//!    needs a queue slot or a lot of memory, it takes a share of a [`fair::Pool`].
 //! 4. [`error`] turns a failure into a JSON response. The middleware logs slow and failed requests, and discards any
 //!    unread part of the body (`drain.rs`).
 //!
@@ -48,10 +48,10 @@ pub mod routes;
 pub mod serve;
 pub(crate) mod write_timeout;
 
-/// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
+/// JSON with a trailing newline, so that a shell shows its prompt below the output of `curl`.
 ///
 /// # Panics
-/// If the value cannot be serialized. All types of responses can.
+/// If the value cannot be serialized. All response types can.
 pub fn json_line<T: serde::Serialize>(value: &T) -> Vec<u8> {
     let mut line = serde_json::to_vec(value).expect("a response can be serialized");
     line.push(b'\n');

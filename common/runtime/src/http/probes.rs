@@ -20,8 +20,7 @@ pub fn liveness() -> OpenApiRouter {
     OpenApiRouter::default().routes(routes!(livez))
 }
 
-/// Returns the routes `GET /livez` and `GET /metrics`. `update_gauges` is called before each response with metrics, and
-/// may block.
+/// Returns the routes `GET /livez` and `GET /metrics`. `update_gauges` is called before each scrape, and may block.
 pub fn liveness_and_metrics(update_gauges: impl Fn() + Send + Sync + 'static) -> OpenApiRouter {
     OpenApiRouter::<UpdateGauges>::default()
         .routes(routes!(metrics))

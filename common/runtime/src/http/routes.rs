@@ -14,7 +14,7 @@ use bazaar_protocol::ApiError;
 const LEGACY_PARAMETERS: [(&str, &str); 2] = [("/stocks", "stock_name"), ("/orders", "order_no")];
 
 /// The routes of a listener, with the query parameters that each one accepts. `openapi::finish` creates this value. It
-/// can also be made from a plain [`Router`], whose routes then accept all parameters.
+/// can also be built from a plain [`Router`], whose routes then accept all parameters.
 pub struct Routes {
     pub(crate) router: Router,
     pub(crate) parameters: QueryParameters,
@@ -48,7 +48,7 @@ impl QueryParameters {
         request.uri().query()?;
         let path = request.uri().path();
         // Take the first template that matches. The templates are sorted, and '{' sorts after all letters, so
-        // `/orders/stream` wins against `/orders/{number}`, as in the router.
+        // `/orders/stream` takes precedence over `/orders/{number}`, as in the router.
         let (_, methods) = self.0.iter().find(|(template, _)| matches(template, path))?;
         let accepted = methods.get(if request.method() == Method::HEAD { "GET" } else { request.method().as_str() })?;
         let Query(sent) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;

@@ -47,21 +47,21 @@ use crate::{
 
 /// How long in-flight requests can take after the shutdown grace period.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
+/// Backoff after a failed accept, for example when out of file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How many connections beyond a listener's limit may wait for a free slot, or for the response [`OVERLOADED`]. Any
 /// further connection is closed without a response.
 const WAITING_MAX: usize = 256;
-/// How much to read from a client that still sends while its connection is closed.
+/// How much to drain from a client that keeps sending while its connection closes.
 const UNREAD_BYTES_MAX: u64 = 1024 * 1024;
 /// How long a client can take to receive the last response before its connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The response to plain HTTP on a listener with TLS.
+/// The response to plain HTTP on a TLS listener.
 const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
 cache-control: no-store\r\nconnection: close\r\ncontent-length: 98\r\n\r\n\
 {\"error\":{\"code\":400,\"message\":\"this listener requires TLS; use https\",\"kind\":\"invalid_request\"}}\n";
 /// The response to a connection that gets no slot. It reports an unknown outcome, because the request is never read and
-/// may be the retry of a trade that has happened.
+/// may be a retry of an executed trade.
 const OVERLOADED: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
 cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
 {\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"unknown\"}}\n";
@@ -71,15 +71,15 @@ cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
 pub struct HttpLimits {
     /// Concurrent connections. One address gets at most seven eighths of them.
     pub connections_max: usize,
-    /// How long a TLS handshake can take.
+    /// The TLS handshake timeout.
     pub handshake_timeout: Duration,
-    /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
-    /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
+    /// The header read timeout and idle timeout. Must be longer than the idle timeout of load balancers (usually 60 s),
+    /// or they send requests on a closing connection.
     pub header_read_timeout: Duration,
     /// How long a client can take to read any part of a response.
     pub write_stall_max: Duration,
-    /// How long an open connection can still begin a request after the shutdown has begun. The response tells the client
-    /// to close the connection. Zero suits clients that retry.
+    /// How long an open connection can still start a request during shutdown. The response tells the client to close
+    /// the connection. Zero suits clients that retry.
     pub shutdown_grace: Duration,
 }
 
@@ -147,8 +147,8 @@ async fn accept(
             }
         };
         let client = Client::of(&stream);
-        // A client that has used up its share waits for one of its own idle connections to close. The waiting ones are
-        // bounded too, because each holds a file descriptor.
+        // A client that has used up its share waits for one of its own idle connections to close. Waiters are bounded
+        // too, because each holds a file descriptor.
         let slot = slots.try_take(&client);
         let place = if slot.is_none() { waiting.try_take_one(&client) } else { None };
         if slot.is_none() && place.is_none() {
@@ -163,17 +163,17 @@ async fn accept(
         connections.spawn(client.scope(async move {
             let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
             let Some(slot) = slot else { return reject(stream, acceptor).await };
-            // The connection has a slot now, so it gives up its place among the waiting ones.
+            // The connection has a slot now, so it releases its waiter permit.
             drop(place);
             let server = Server { service, address, hosts, limits, shutdown, closing: slot.closing.clone() };
             serve_connection(stream, acceptor, server).await;
         }));
     }
-    // Close the port now. Otherwise new connections would wait for the end of the process, and then be reset.
+    // Close the port now. Otherwise new connections would hang until the process exits and then be reset.
     drop(listener);
     connections.close();
     // A connection that looks idle may have a request in flight. Closing it now would fail that request, and the client
-    // could not tell whether its trade happened. So busy clients get the time to receive 'Connection: close'.
+    // could not tell whether its trade happened. So busy clients get time to receive 'Connection: close'.
     if !limits.shutdown_grace.is_zero() {
         let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
     }
@@ -191,9 +191,9 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for S {}
 
-/// A handler attaches this to a response with status 101 to take over the connection. The channel receives the
-/// connection after the response was sent. We do not use hyper's own upgrades, because they would take the connection
-/// away from [`Server::serve`], which needs it after a malformed request.
+/// A handler attaches this to a 101 response to take over the connection. The channel receives the connection after the
+/// response is sent. We do not use hyper's own upgrades, because they would take the connection away from
+/// [`Server::serve`], which needs it after a malformed request.
 #[derive(Clone)]
 pub(crate) struct Upgrade(pub(crate) mpsc::Sender<Box<dyn Transport>>);
 
@@ -205,7 +205,7 @@ struct Server {
     hosts: AllowedHosts,
     limits: HttpLimits,
     shutdown: CancellationToken,
-    /// Ends the connection after its current request. The shutdown cancels it too, after its grace period.
+    /// Closes the connection after its current request. Shutdown cancels it too, after its grace period.
     closing: CancellationToken,
 }
 
@@ -229,19 +229,19 @@ impl Drop for ConnectionGuard {
 /// Serves one connection until it closes, with TLS if there is an `acceptor`.
 async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, server: Server) {
     let _guard = ConnectionGuard::new();
-    // Send small responses at once. Otherwise Nagle's algorithm and delayed acknowledgements delay them by 40 ms.
+    // Send small responses immediately. Otherwise Nagle's algorithm and delayed ACKs add 40 ms.
     let _ = stream.set_nodelay(true);
     set_ack_timeout(&stream, server.limits.write_stall_max);
     match acceptor {
         None => server.serve(stream, None).await,
-        // Box the large TLS future, so that connections without TLS need less memory.
+        // Box the large TLS future, so that plaintext connections need less memory.
         Some(acceptor) => Box::pin(serve_tls(stream, acceptor, server)).await,
     }
 }
 
-/// Makes Linux close the connection if the client's machine acknowledges no data for `timeout`. Otherwise a vanished
-/// client would go unnoticed: a response that fits into the socket's buffer blocks no write, and TCP retransmits for a
-/// quarter of an hour.
+/// Makes Linux close the connection if the client's machine acknowledges no data for `timeout`. Otherwise a dead client
+/// would go unnoticed: a response that fits into the socket's buffer blocks no write, and TCP retransmits for 15
+/// minutes.
 fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout)) {
@@ -251,8 +251,8 @@ fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
     let _ = (stream, timeout);
 }
 
-/// Performs the TLS handshake, and then serves the connection. A client that speaks plain HTTP is told to use TLS, and
-/// a refused certificate is logged.
+/// Performs the TLS handshake, then serves the connection. A client that speaks plain HTTP is told to use TLS, and a
+/// rejected certificate is logged.
 async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
     let handshake = acceptor.accept(stream, server.limits.handshake_timeout);
     // There is no request yet, so the shutdown need not wait for the handshake.
@@ -269,11 +269,11 @@ async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
     }
 }
 
-/// Whether a handshake has failed because the client's certificate is missing or not accepted.
+/// Whether a handshake failed because the client's certificate is missing or rejected.
 fn is_about_certificate(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented))
-        // Our own handshake code uses this kind for a valid certificate that names no process of the cluster.
+        // Our own handshake code uses this kind for a valid certificate that does not identify a cluster process.
         || error.kind() == io::ErrorKind::PermissionDenied
 }
 
@@ -290,16 +290,16 @@ impl Server {
         let upgrade = OnceLock::new();
         let result = self.serve_http(&mut stream, peer, must_close, &upgrade).await;
         if let Some(Upgrade(receiver)) = upgrade.get() {
-            // Hand the connection to the handler that has asked for the upgrade. If that handler no longer waits for
-            // it, sending fails and the connection is dropped.
+            // Hand the connection to the handler that requested the upgrade. If that handler is no longer waiting,
+            // sending fails and the connection is dropped.
             let _ = receiver.try_send(Box::new(stream));
             return;
         }
         let Err(error) = result else { return };
         tracing::debug!(%error, "connection closed early");
         if error.is_parse() {
-            // After a malformed request, such as one with an oversized header, the client may still be sending. Read
-            // the rest before closing, so that the client receives the error response.
+            // After a malformed request, such as one with an oversized header, the client may still be sending. Drain
+            // the socket before closing, so that the client receives the error response.
             drain_and_close(&mut stream).await;
         }
     }
@@ -314,12 +314,12 @@ impl Server {
         upgrade: &OnceLock<Upgrade>,
     ) -> hyper::Result<()> {
         let has_request = AtomicBool::new(false);
-        // This flag says that a request has already started during the current poll of the connection.
+        // Whether a request has already started during the current poll of the connection.
         let has_had_turn = AtomicBool::new(false);
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            // hyper would handle many pipelined requests in one poll, while other connections wait for the
-            // thread. So a connection yields before its second request in the same poll.
+            // hyper would handle many pipelined requests in one poll, starving other connections on the thread. So a
+            // connection yields before its second request in the same poll.
             let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
             async move {
                 if must_yield {
@@ -351,13 +351,12 @@ impl Server {
             biased;
             result = serving => result,
             _ = must_close => {
-                // Close at once if no request has arrived yet. A graceful shutdown would wait for the rest of the first
-                // header, which the client may never send.
+                // Close immediately if no request has arrived yet. A graceful shutdown would wait for the rest of the
+                // first header, which the client may never send.
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                // A graceful shutdown closes an idle connection at once, but first finishes a response that is in
-                // flight.
+                // A graceful shutdown closes an idle connection immediately, but first finishes an in-flight response.
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -365,10 +364,10 @@ impl Server {
     }
 }
 
-/// Turns away a connection for which the listener has no slot.
+/// Rejects a connection when no slot is available.
 async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
     REFUSED_CONNECTIONS.counter().increment(1);
-    // Explain the refusal only without TLS. A client that expects a TLS handshake could not read the response.
+    // Explain the rejection only without TLS. A client that expects a TLS handshake could not read the response.
     if acceptor.is_none() {
         respond_and_close(stream, OVERLOADED).await;
     }
@@ -376,7 +375,7 @@ async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
 
 /// Writes a fixed response without parsing the request, and closes the connection.
 async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {
-    // The outer `Ok` means that the write has ended in time, and the inner one that it has succeeded.
+    // The outer `Ok` means that the write finished in time, and the inner one that it succeeded.
     if let Ok(Ok(())) = tokio::time::timeout(CLOSE_TIMEOUT, stream.write_all(response)).await {
         drain_and_close(&mut stream).await;
     }

@@ -17,11 +17,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How long a write may wait for the peer during a shutdown. This is shorter than the time for which the shutdown waits
-/// for connections.
+/// The write timeout during shutdown. It is shorter than the connection drain timeout.
 const STALL_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
-/// How many times during one idle timeout a connection is checked for writes. The timeout can fire late by the interval
-/// between two checks.
+/// How many times per idle timeout a connection is checked for writes. The timeout can fire up to one check interval
+/// late.
 const CHECKS_PER_TIMEOUT: u32 = 16;
 
 /// A stream whose writes fail if the peer reads nothing for `stall_max`.
@@ -30,9 +29,9 @@ pub(crate) struct StallLimited<S> {
     stall_max: Duration,
     shutdown: CancellationToken,
     is_shutting_down: bool,
-    /// The timer of a write that waits for the peer.
+    /// The timer for a write that is blocked on the peer.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// Whether there was a write since [`Self::idle_for`] last looked.
+    /// Whether there was a write since [`Self::idle_for`] last checked.
     has_written: Arc<AtomicBool>,
 }
 
@@ -42,8 +41,8 @@ impl<S> StallLimited<S> {
         Self { stream, stall_max, shutdown, is_shutting_down: false, stalled: None, has_written: Arc::default() }
     }
 
-    /// Completes when nothing was written for `timeout`. Reads do not count, or a client could keep its connection by
-    /// sending a header byte by byte.
+    /// Completes when nothing has been written for `timeout`. Reads do not count, or a client could keep its connection
+    /// open by sending a header byte by byte.
     pub(crate) fn idle_for(&self, timeout: Duration) -> impl Future<Output = ()> + Send + use<S> {
         let has_written = Arc::clone(&self.has_written);
         async move {
@@ -55,20 +54,20 @@ impl<S> StallLimited<S> {
         }
     }
 
-    /// Returns the result of a write, or an error if the write has waited for too long.
+    /// Returns the result of a write, or an error if it timed out.
     fn limited<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stalled = None;
             return written;
         }
-        // A client that does not read must not delay the shutdown, so the timer starts again with a shorter limit.
+        // A client that does not read must not delay shutdown, so the timer restarts with a shorter timeout.
         if !self.is_shutting_down && self.shutdown.is_cancelled() {
             self.is_shutting_down = true;
             self.stall_max = self.stall_max.min(STALL_AT_SHUTDOWN_MAX);
             self.stalled = None;
         }
         let stall_max = self.stall_max;
-        // Start the timer if it is not running, and return `Pending` until it has expired.
+        // Start the timer if it is not running, and return `Pending` until it expires.
         ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(stall_max))).as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading")))
     }

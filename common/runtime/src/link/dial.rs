@@ -13,14 +13,14 @@ use crate::{
 };
 
 /// The initial reconnect backoff, which doubles after each attempt. It is short because a failover waits until the old
-/// leader's port has refused an attempt, and a killed process closes that port a moment after its connections.
+/// leader's port refuses a connection, and a killed process closes that port a moment after its connections.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// The usual maximum backoff. A process that has restarted is found within this time.
+/// The usual maximum backoff. A restarted process is detected within this time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The maximum backoff after a rejected handshake. Such an attempt costs both sides a TLS handshake, and will keep
 /// failing until an operator acts.
 const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Failures are logged when they have lasted this long. Shorter ones are normal while a process starts.
+/// Failures are logged once they persist this long. Shorter ones are normal during startup.
 const QUIET_FAILURES_MAX: Duration = Duration::from_secs(2);
 
 /// Opens links to one other process. It remembers earlier attempts, so that a caller can retry in a loop without its
@@ -32,17 +32,17 @@ pub struct Dialer {
     address: String,
     /// The earliest time for the next attempt.
     next_attempt: Instant,
-    /// The pause that will follow the next attempt, before it is limited to the maximum.
+    /// The backoff after the next attempt, before capping.
     pause: Duration,
     /// When the last attempt ended, if it succeeded.
     opened_at: Option<Instant>,
-    /// When the current series of failed attempts began, or `None` if the last attempt has not failed.
+    /// When the current run of failures started, or `None` if the last attempt did not fail.
     failing_since: Option<Instant>,
     has_logged_failure: bool,
 }
 
 impl Dialer {
-    /// Creates a dialer with which the process `from` reaches the process `to` at `address` (`host:port`).
+    /// Creates a dialer that connects process `from` to process `to` at `address` (`host:port`).
     pub fn new(connector: Connector, from: Identity, to: Identity, address: String) -> Self {
         Self {
             connector,
@@ -57,12 +57,12 @@ impl Dialer {
         }
     }
 
-    /// Makes one attempt to open a link, after a pause if the previous attempt was recent. `cluster` is the cluster of
-    /// this process, if it knows that yet. If attempts keep failing, the reason is logged once.
+    /// Makes one attempt to open a link, after a backoff if the previous attempt was recent. `cluster` is this
+    /// process's cluster, if known. If attempts keep failing, the reason is logged once.
     ///
     /// # Errors
-    /// [`CallError::Refused`] only if the host is up and nothing listens on the port. [`CallError::Api`] if the other
-    /// side has rejected the hello.
+    /// [`CallError::Refused`] only if the host is up and nothing listens on the port. [`CallError::Api`] if the peer
+    /// rejected the hello.
     pub async fn dial<P: Protocol>(
         &mut self,
         details: P,
@@ -92,10 +92,9 @@ impl Dialer {
         result
     }
 
-    /// Sleeps until the next attempt is allowed. If the last link was opened long enough ago, the pauses start again
-    /// from their minimum.
+    /// Sleeps until the next attempt is allowed. If the last link was opened long enough ago, the backoff resets.
     async fn wait_for_turn(&mut self) {
-        // A link that closes at once must not reset the pause, or the dialer would spin.
+        // A link that closes immediately must not reset the backoff, or the dialer would spin.
         if self.opened_at.is_some_and(|at| at.elapsed() >= PAUSE_MAX) {
             self.pause = PAUSE_MIN;
         }
@@ -104,8 +103,8 @@ impl Dialer {
         }
     }
 
-    /// Sets the time of the next attempt, and doubles the pause after it. The pause counts from the end of an attempt,
-    /// so that an attempt that fails slowly is followed by a pause too.
+    /// Schedules the next attempt and doubles the backoff. The backoff runs from the end of an attempt, so it also
+    /// applies after a slow failure.
     fn back_off(&mut self, error: Option<&CallError>) {
         let pause_max = if error.is_some_and(CallError::needs_operator) { REJECTED_PAUSE_MAX } else { PAUSE_MAX };
         let pause = self.pause.min(pause_max);
@@ -115,11 +114,11 @@ impl Dialer {
 
     /// Connects, performs the handshake, and starts the link.
     async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
-        // If an operator has isolated this replica, the attempt waits for the end of the isolation, or times out.
+        // If an operator has isolated this replica, the attempt waits for the isolation to end, or times out.
         let mut cut = Cut::between(self.from, self.to);
         timeout(CONNECT_TIMEOUT, cut.healed()).await.map_err(|_| CallError::Timeout)?;
-        // Another process may have taken over the address. So with TLS, we require the name of the wanted process in
-        // the server's certificate.
+        // Another process may have taken over the address. So with TLS, we require the target process's name in the
+        // server's certificate.
         let mut connection = Connection::open(&self.connector, &self.address, &self.to.dns_name()).await?;
         let upgraded =
             timeout(CONNECT_TIMEOUT, handshake::upgrade(&mut connection, hello.request(&self.address))).await;

@@ -1,10 +1,10 @@
-//! What a frontend or the catalog knows about the replicas: which one leads, and to which cluster they belong.
+//! What a frontend or the catalog knows about the replicas: which is the leader, and which cluster they belong to.
 //!
 //! [`Directory`] does no I/O. [`super::replicas`] passes it each status report and each failed link, and the directory
 //! derives the leader from them, or the reason why there is none.
 //!
 //! A process joins one cluster and then ignores the replicas of any other. Otherwise replicas that were started on
-//! empty disks could take the place of the real ones, and sell again what is already sold.
+//! empty disks could replace the real ones and resell what is already sold.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -22,11 +22,11 @@ use crate::{client::CallError, security::tls::Identity};
 struct Replica {
     address: String,
     is_configured: bool,
-    /// Whether the replica is a voter, according to the last leader that has reported. Until a leader reports, all
-    /// configured replicas count as voters.
+    /// Whether the replica is a voter, according to the last leader to report. Until a leader reports, all configured
+    /// replicas count as voters.
     is_voter: bool,
-    /// The replica's cluster and its last report, or the reason why its link has failed. `None` until the first attempt
-    /// to connect has ended.
+    /// The replica's cluster and its last report, or why its link failed. `None` until the first connection attempt
+    /// finishes.
     health: Option<Result<(Arc<str>, StatusReport), CallError>>,
 }
 
@@ -64,7 +64,7 @@ impl Directory {
         Some(&self.replicas.get(&id)?.address)
     }
 
-    /// Records the status that a replica of `cluster` has sent.
+    /// Records the status reported by a replica of `cluster`.
     pub fn reported(&mut self, id: ReplicaId, cluster: &Arc<str>, report: StatusReport) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         // A replica confirms its cluster by reporting that it is a ready leader.
@@ -98,7 +98,7 @@ impl Directory {
         }
     }
 
-    /// Updates the list of replicas from the last report of `reporter`, because the members may have changed since the
+    /// Updates the list of replicas from the last report of `reporter`, because membership may have changed since the
     /// configuration was written. Only the leader's report can remove a replica or change an address.
     fn follow_members(&mut self, reporter: ReplicaId) {
         let Some(report) = self.report(reporter).cloned() else { return };
@@ -109,7 +109,7 @@ impl Directory {
             health: None,
         };
         if self.leader().is_none_or(|(leader, _)| leader != reporter) {
-            // A follower's list can be old, so it only adds the leader that it follows.
+            // A follower's list can be stale, so it only adds the leader that it follows.
             if let Some(leader) = report.voters.iter().find(|voter| Some(voter.id) == report.leader) {
                 self.replicas.entry(leader.id).or_insert_with(|| new(leader));
             }
@@ -135,12 +135,12 @@ impl Directory {
     }
 
     /// Returns the replica that reports itself as a ready leader, with its report. If several do, the highest term
-    /// wins, and among equal terms the highest id.
+    /// wins, then the highest id.
     pub fn leader(&self) -> Option<(ReplicaId, &StatusReport)> {
         let mut found: Option<(ReplicaId, &StatusReport)> = None;
         for (id, _) in self.addresses() {
             let Some(report) = self.report(id).filter(|report| leads(report)) else { continue };
-            // An old leader that hangs or is cut off cannot take its last report back, so prefer the higher term.
+            // An old leader that is hung or partitioned cannot retract its last report, so prefer the higher term.
             if found.is_none_or(|(_, earlier)| report.term > earlier.term) {
                 found = Some((id, report));
             }
@@ -168,8 +168,8 @@ impl Directory {
         self.voters().rev().map(check).collect()
     }
 
-    /// Detects that this process cannot reach the leader although followers can. Returns the ids of each such follower and
-    /// of the leader, in this order.
+    /// Detects that this process cannot reach the leader although followers can. Returns the ids of each such follower
+    /// and of the leader, in that order.
     pub fn unreachable_leader(&self) -> Vec<(ReplicaId, ReplicaId)> {
         if self.leader().is_some() {
             return Vec::new();
@@ -181,38 +181,38 @@ impl Directory {
         self.addresses().filter_map(with_leader).collect()
     }
 
-    /// Whether so many voters are known to be down or without a working leader that the rest cannot be a quorum.
+    /// Whether so many voters are known to be down or without a working leader that the rest cannot form a quorum.
     pub fn rules_out_a_leader(&self) -> bool {
         let may_work_unseen = |replica: &Replica| match &replica.health {
             Some(Ok(_) | Err(CallError::Refused)) => false,
-            // A replica without data says so. Any other rejection may concern only this process.
+            // A replica without data says so. Any other rejection may affect only this process.
             Some(Err(CallError::Api(error))) => error.kind != ErrorKind::MembershipConflict,
-            // No partition separates two processes of one host.
+            // Two processes on the same host cannot be partitioned.
             _ => !replica.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()),
         };
         let unseen = self.voters().filter(|(_, replica)| may_work_unseen(replica)).count();
         self.leader().is_none() && self.unreachable_leader().is_empty() && unseen <= self.voters().count() / 2
     }
 
-    /// Returns the cluster that has replaced the one of this process, if there is one. Most voters must belong to it,
-    /// it must have been restored later than ours, and ours must have no leader.
+    /// Returns the cluster that replaced this process's cluster, if any. Most voters must belong to it, it must have
+    /// been restored later than ours, and ours must have no leader.
     ///
     /// Only an operator can restore a cluster. Any other new cluster may be an accident, such as empty disks or a
-    /// forgotten directory, and would sell again what is already sold.
+    /// forgotten directory, and would resell what is already sold.
     pub fn successor(&self) -> Option<&str> {
         let own = self.cluster.as_deref()?;
         // Wait until our own cluster has no leader. Its leader needs a moment to notice that the quorum is gone, and a
-        // process that restarted during that moment would join the old cluster again.
+        // process that restarted in that window would rejoin the old cluster.
         self.other_cluster().filter(|cluster| is_restored_after(cluster, own) && self.leader().is_none())
     }
 
-    /// Returns the id of another cluster if more than half of the voters have said that they belong to it.
+    /// Returns the id of another cluster if a majority of voters report that they belong to it.
     fn other_cluster(&self) -> Option<&str> {
         let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_deref());
         clusters().find(|cluster| clusters().filter(|other| other == cluster).count() > self.voters().count() / 2)
     }
 
-    /// Iterates over the replicas that have a vote, with their ids.
+    /// Iterates over the voters and their ids.
     fn voters(&self) -> impl DoubleEndedIterator<Item = (&ReplicaId, &Replica)> {
         self.replicas.iter().filter(|(_, replica)| replica.is_voter)
     }
@@ -222,12 +222,12 @@ impl Directory {
         self.voters().filter_map(|(id, replica)| Some((*id, replica.health.as_ref()?.as_ref().err()?)))
     }
 
-    /// The errors with which voters have rejected the handshake.
+    /// The errors from voters that rejected the handshake.
     fn rejections(&self) -> impl Iterator<Item = &ApiError> {
         self.failures().filter_map(|(_, error)| if let CallError::Api(error) = error { Some(error) } else { None })
     }
 
-    /// Returns a message for the operator if waiting will not bring a leader: the replicas have no data, belong to
+    /// Returns a message for the operator if waiting will not produce a leader: the replicas have no data, belong to
     /// another cluster, or reject this process.
     pub fn persistent_problem(&self) -> Option<String> {
         if self.leader().is_some() || self.successor().is_some() {
@@ -260,7 +260,7 @@ impl Directory {
     }
 
     /// Builds the error that clients get while there is no [`Self::leader`]. Its kind is `no_quorum` if too few
-    /// replicas are reachable, and `no_leader` if the cause is another or needs an operator.
+    /// replicas are reachable, and `no_leader` if there is another cause or an operator must intervene.
     pub fn why_no_leader(&self) -> ApiError {
         if let Some(problem) = self.persistent_problem() {
             return ApiError::new(ErrorKind::NoLeader, problem);

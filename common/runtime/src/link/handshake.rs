@@ -1,4 +1,4 @@
-//! The handshake of a link: an HTTP upgrade whose header [`HELLO`] identifies both ends.
+//! The link handshake: an HTTP upgrade whose header [`HELLO`] identifies both ends.
 
 use std::sync::Arc;
 
@@ -29,14 +29,14 @@ use crate::{
     security::tls::{Identity, Peer},
 };
 
-/// The value of the `Upgrade` header. Raise its number when releases can no longer read each other's messages.
+/// The value of the `Upgrade` header. Bump its version when releases can no longer read each other's messages.
 const PROTOCOL: &str = "bazaar-link/11";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
-/// The introduction with which a process opens a link: who it is, whom it wants to reach, and in which cluster. `P` is
-/// the protocol that the link will carry.
+/// The greeting a process sends to open a link: who it is, whom it wants to reach, and in which cluster. `P` is the
+/// protocol that the link will carry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Hello<P> {
     pub from: Identity,
@@ -50,8 +50,8 @@ impl<P: Protocol> Hello<P> {
     /// Reads the request of a [`super::Dialer`], and checks that it is meant for the process `own` of `cluster`.
     ///
     /// # Errors
-    /// `invalid_request` if it is not an upgrade to this version of the protocol, `forbidden` if the certificate is that
-    /// of another process, `not_found` if it is meant for another process, and `wrong_cluster`.
+    /// `invalid_request` if it is not an upgrade to this version of the protocol, `forbidden` if the certificate
+    /// belongs to another process, `not_found` if it is meant for another process, and `wrong_cluster`.
     pub fn of(request: &Request, own: Identity, cluster: &str) -> Result<Self, ApiError> {
         let hello = Self::of_any_cluster(request, own)?;
         // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
@@ -61,7 +61,7 @@ impl<P: Protocol> Hello<P> {
         Ok(hello)
     }
 
-    /// Like [`Self::of`], without the cluster check. Use it to learn who calls, never to accept a link.
+    /// Like [`Self::of`], without the cluster check. Use it to identify the caller, never to accept a link.
     pub fn of_any_cluster(request: &Request, own: Identity) -> Result<Self, ApiError> {
         let headers = request.headers();
         let is_upgrade = headers.get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
@@ -79,8 +79,8 @@ impl<P: Protocol> Hello<P> {
             let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        // Check that the dialer has reached the right process, before any cluster check. Otherwise an outdated address
-        // could make the dialer believe that its cluster was replaced.
+        // Check that the dialer reached the right process, before any cluster check. Otherwise a stale address could
+        // make the dialer believe that its cluster was replaced.
         if hello.to != own {
             let message = format!("this is the address of {own}, not of {}", hello.to);
             return Err(ApiError::new(ErrorKind::NotFound, message));
@@ -88,9 +88,9 @@ impl<P: Protocol> Hello<P> {
         Ok(hello)
     }
 
-    /// Accepts the link, and returns it with the response that the HTTP handler must send. Messages begin to flow once
-    /// that response is sent. A link does not count against the listener's limit of connections, so the caller must
-    /// limit the number of links.
+    /// Accepts the link, and returns it with the response that the HTTP handler must send. Messages start flowing once
+    /// that response is sent. A link does not count against the listener's connection limit, so the caller must limit
+    /// the number of links.
     ///
     /// # Panics
     /// If `cluster` is not valid in a header.
@@ -119,18 +119,18 @@ impl<P: Protocol> Hello<P> {
     }
 }
 
-/// Builds the error that `process` belongs to the cluster `found`, while the cluster `wanted` was expected.
+/// Builds the error for a `process` that belongs to cluster `found` instead of `wanted`.
 pub(super) fn wrong_cluster(process: Identity, found: &str, wanted: &str) -> ApiError {
     let message = format!("{process} belongs to cluster {found}, not to {wanted}");
     ApiError { cluster_id: Some(found.into()), ..ApiError::new(ErrorKind::WrongCluster, message) }
 }
 
-/// Returns a header value that fills a network packet, so that a handshake fails on a network that loses large packets.
+/// Returns a header value that fills a network packet, so that a handshake fails on a network that drops large packets.
 fn padding() -> String {
     "-".repeat(PADDING_BYTES)
 }
 
-/// Sends a [`Hello::request`]. Returns the bare connection, and the cluster of the other process.
+/// Sends a [`Hello::request`]. Returns the raw connection and the peer's cluster.
 pub(super) async fn upgrade(
     connection: &mut Connection,
     request: Request<Bytes>,

@@ -6,7 +6,7 @@
 //! all HTTP requests, still work.
 //!
 //! Only a signal starts or ends the cut, and only in a process that has called [`enable`]. `bazaar cluster` starts its
-//! replicas that way. So no request can cause a cut, and a restart of the process ends it.
+//! replicas that way. So no request can cause a cut, and a process restart ends it.
 
 use std::{io, pin::pin, sync::OnceLock};
 
@@ -17,10 +17,10 @@ use tokio::{
 
 use crate::security::tls::Identity;
 
-/// Whether this process is cut off. Unset unless [`enable`] was called.
+/// Whether this process is isolated. Unset unless [`enable`] was called.
 static IS_ISOLATED: OnceLock<watch::Sender<bool>> = OnceLock::new();
 
-/// From now on, SIGUSR1 isolates this process, and SIGUSR2 ends that.
+/// From now on, SIGUSR1 isolates this process, and SIGUSR2 reconnects it.
 ///
 /// # Errors
 /// If the signal handlers cannot be installed.
@@ -37,24 +37,25 @@ pub fn enable() -> io::Result<()> {
                 _ = isolate.recv() => true,
                 _ = heal.recv() => false,
             };
-            // Store the new state, and wake the links only if it differs from the old one.
+            // Store the new state, and wake the links only if it changed.
             state.send_if_modified(|is_isolated| std::mem::replace(is_isolated, wanted) != wanted);
         }
     });
     Ok(())
 }
 
-/// Whether this process is cut off now.
+/// Whether this process is currently isolated.
 pub fn is_isolated() -> bool {
     IS_ISOLATED.get().is_some_and(|state| *state.borrow())
 }
 
-/// Returns a receiver that tells when this process is cut off and reconnected. `None` unless [`enable`] was called.
+/// Returns a receiver that is notified when this process is isolated or reconnected. `None` unless [`enable`] was
+/// called.
 pub fn watch() -> Option<watch::Receiver<bool>> {
     IS_ISOLATED.get().map(watch::Sender::subscribe)
 }
 
-/// Yields whenever this process continues after a pause (SIGCONT).
+/// Yields whenever this process resumes after a pause (SIGCONT).
 ///
 /// # Errors
 /// If the signal handler cannot be installed.
@@ -77,16 +78,16 @@ impl Cut {
         }
     }
 
-    /// Waits until this link is not cut. Returns at once if it is not cut now.
+    /// Waits until this link is not cut. Returns immediately if it is not cut now.
     pub(super) async fn healed(&mut self) {
         if let Some(state) = &mut self.0 {
-            // Waiting cannot fail, because the sender of the channel is a static and is never dropped.
+            // Waiting cannot fail, because the channel's sender is a static and is never dropped.
             let _ = state.wait_for(|is_isolated| !is_isolated).await;
         }
     }
 
     /// Runs `transfer`, the future that reads and writes a link. While this replica is isolated, the future is not
-    /// polled, so no bytes move. It continues when the isolation ends.
+    /// polled, so no bytes move. It resumes when the isolation ends.
     pub(super) async fn suspending<T>(mut self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = pin!(transfer);
         loop {

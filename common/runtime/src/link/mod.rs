@@ -26,21 +26,21 @@
 //! process cannot hold up the others. A message either arrives, once and in order, or the link closes.
 //!
 //! A *call* is a message with a [`ReplyTo`] in it. Its reply goes straight to the caller, and so can overtake messages
-//! that wait to be received. A call has no timeout: it ends with its reply, or with its link. A transfer may therefore
-//! take as long as it needs, and only one question is left: when does a link close?
+//! still in the receive queue. A call has no timeout: it ends with its reply, or with its link. A transfer may
+//! therefore take as long as it needs, and only one question is left: when does a link close?
 //!
 //! # Pings
 //!
 //! Both sides send a ping five times a second, and the other side returns it. That is our only measure of the network:
 //!
-//! - The **round trip** is the shortest of the last second. Load delays single pings, but hardly ever all of them.
+//! - The **round trip** is the shortest of the last second. Load delays individual pings, but rarely all of them.
 //! - Any byte that arrives is **progress**, even part of a large frame. After half a second without one, the link is
 //!   *silent*, and callers look for another route. If that happens repeatedly, the link is reported as *unstable*.
 //!   After three seconds the link closes. TCP itself would keep trying for minutes, with exponential backoff, while a
 //!   new connection works as soon as the network does.
 //! - Some networks drop large packets but deliver small ones. Such a link would look healthy until a large message
 //!   needs it. So the handshake and every tenth ping are padded to **fill a packet** of 1,500 bytes. TCP delivers
-//!   nothing behind a lost packet, so the link falls silent and cannot be opened again. A leader does not depend on
+//!   nothing behind a lost packet, so the link goes silent and cannot be reopened. A leader does not depend on
 //!   this, since it also watches its commits, but frontends and the catalog have no other way to notice the fault.
 //!
 //! # What ends with a link
@@ -50,9 +50,9 @@
 //! no sequence numbers are needed to detect late or duplicate messages.
 //!
 //! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
-//! for the lease to end (`docs/internals/leases.md`).
+//! for the lease to expire (`docs/internals/leases.md`).
 //!
-//! In a local cluster, people can cut the links of a replica on purpose: see [`isolation`].
+//! In a local cluster, users can deliberately cut a replica's links: see [`isolation`].
 
 mod dial;
 pub mod directory;
@@ -102,19 +102,19 @@ use crate::{
 
 /// The largest frame on any link.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The size of the padding in handshakes and in some pings. It is the MTU of Ethernet, so the padding fills a packet.
+/// The size of the padding in handshakes and in some pings. It is the Ethernet MTU, so the padding fills a packet.
 const PADDING_BYTES: usize = 1_500;
 const PINGS_PER_PADDING: u32 = 10;
-/// How many frames may wait in each direction of a link. If a message finds the outgoing queue full, the link closes.
+/// A link's queue capacity in each direction, in frames. Sending a message to a full queue closes the link.
 const QUEUED_FRAMES_MAX: usize = 1_024;
 const LENGTH_BYTES: usize = 4;
 const READ_BYTES: usize = 16 * 1024;
 const REQUEST_ID_BYTES_MAX: usize = 256;
 
-/// One unit of data on a link. On the wire, each frame follows its length in four bytes.
+/// One unit of data on a link. On the wire, each frame has a four-byte length prefix.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Frame<M> {
-    /// Asks the other side for a `Pong` with the same `sent_at`, which is the time since the sender opened the link.
+    /// Asks the peer for a `Pong` with the same `sent_at`, which is the time since the sender opened the link.
     Ping {
         sent_at: Duration,
         padding: Bytes,
@@ -153,7 +153,7 @@ impl Cause {
         if let Some(span) = &mut span {
             span.set("request.id", id.as_str().to_owned());
         }
-        // The span is dropped, and thereby ends, when `work` has completed.
+        // The span is dropped, and thereby ends, when `work` completes.
         Either::Right(RequestContext::of(id).within(span.as_deref()).scope(work).inspect(move |_| drop(span)))
     }
 }
@@ -164,17 +164,17 @@ pub struct Link<Out, In> {
     incoming: mpsc::Receiver<(In, Cause)>,
 }
 
-/// The sending half of a [`Link`], and what the link has measured. Cheap to clone.
+/// The sending half of a [`Link`], with the link's measurements. Cheap to clone.
 pub struct LinkSender<Out> {
     shared: Arc<LinkCore>,
     messages: PhantomData<fn(Out)>,
 }
 
-/// The state that a link's senders share with the tasks that read, write and ping.
+/// The state that a link's senders share with the read, write and ping tasks.
 struct LinkCore {
-    /// The cluster of the process that has accepted the link.
+    /// The cluster of the process that accepted the link.
     cluster: Arc<str>,
-    /// The address from which this host has dialed.
+    /// The local address this host dialed from.
     local_ip: Option<IpAddr>,
     outgoing: mpsc::Sender<Vec<u8>>,
     closed: CancellationToken,
@@ -183,7 +183,7 @@ struct LinkCore {
     calls: Mutex<Calls>,
 }
 
-/// The calls that have no reply yet.
+/// The calls awaiting a reply.
 #[derive(Default)]
 struct Calls {
     /// The number of the most recent call.
@@ -192,9 +192,9 @@ struct Calls {
 }
 
 impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
-    /// Starts the tasks of a link. `stream` yields the connection once the handshake is complete, or `None` if it has
-    /// failed. Messages that are sent before then are queued. `frame_bytes_max` limits incoming frames, and `cut`
-    /// suspends the link while this replica is isolated.
+    /// Starts the tasks of a link. `stream` yields the connection once the handshake is complete, or `None` if it
+    /// failed. Messages sent before then are queued. `frame_bytes_max` limits incoming frames, and `cut` suspends the
+    /// link while this replica is isolated.
     fn start(
         stream: impl Future<Output = Option<Box<dyn Transport>>> + Send + 'static,
         frame_bytes_max: usize,
@@ -219,18 +219,17 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
             let running = async {
                 let Some(stream) = stream.await else { return };
                 let transfer = Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max);
-                // The transfer gets its own task, so that each arriving frame does not also poll the timer of the
-                // pings.
+                // The transfer gets its own task, so that each arriving frame does not also poll the ping timer.
                 let transfer = tokio::spawn(cut.suspending(transfer));
                 let result = tokio::select! {
                     joined = AbortOnDropHandle::new(transfer) => joined.unwrap_or_else(|panic| Err(panic.into())),
                     error = shared.ping() => Err(error),
                 };
-                tracing::debug!(?result, "a link has closed");
+                tracing::debug!(?result, "link closed");
             };
             shared.closed.run_until_cancelled(running).await;
-            // Mark the link as closed before ending the channel of messages. A receiver that gets `None` can then rely
-            // on `is_open` being false.
+            // Mark the link as closed before closing the message channel. A receiver that gets `None` can then rely on
+            // `is_open` being false.
             shared.close();
             drop(received);
         });
@@ -239,12 +238,12 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
 }
 
 impl<Out, In> Link<Out, In> {
-    /// The next message, or `None` if the link has closed. Cancelling this loses no message.
+    /// The next message, or `None` if the link has closed. Cancel safe.
     pub async fn receive(&mut self) -> Option<(In, Cause)> {
         self.incoming.recv().await
     }
 
-    /// Returns a handle with which other tasks can send over this link.
+    /// Returns a handle that lets other tasks send over this link.
     pub fn sender(&self) -> LinkSender<Out> {
         self.sender.clone()
     }
@@ -271,17 +270,17 @@ impl<Out: Serialize> LinkSender<Out> {
         self.shared.send(&Frame::Message(message, Cause::of(context)));
     }
 
-    /// Sends a message that may be left out, such as a periodic one. It is dropped if the outgoing queue is at least
-    /// half full, for example behind a long transfer.
+    /// Sends a best-effort message, such as a periodic one. It is dropped if the outgoing queue is at least half full,
+    /// for example behind a long transfer.
     pub fn offer(&self, message: &Out) {
         self.shared.offer(&Frame::Message(message, Cause::default()));
     }
 
-    /// Makes a call. `make` builds the message around the [`ReplyTo`] that it is given. The message is queued at once,
-    /// and the returned future waits for the reply.
+    /// Makes a call. `make` builds the message around the [`ReplyTo`] that it is given. The message is queued
+    /// immediately, and the returned future waits for the reply.
     ///
     /// # Errors
-    /// [`CallError::Broken`] if the link closes first. The other side may have executed the call.
+    /// [`CallError::Broken`] if the link closes first. The peer may have executed the call.
     pub fn call<T: DeserializeOwned, F: FnOnce(ReplyTo<T>) -> Out>(
         &self,
         make: F,
@@ -303,37 +302,37 @@ impl<Out> LinkSender<Out> {
         self.shared.send(&Frame::<()>::Reply(to.0, codec::encode(reply).into()));
     }
 
-    /// The cluster of the process that has accepted the link.
+    /// The cluster of the process that accepted the link.
     pub fn cluster(&self) -> &Arc<str> {
         &self.shared.cluster
     }
 
-    /// The address from which this host has dialed; `None` if it has accepted the link.
+    /// The local address this host dialed from; `None` if it accepted the link.
     pub fn local_ip(&self) -> Option<IpAddr> {
         self.shared.local_ip
     }
 
-    /// The shortest round trip of about the last second; `None` before the first one, and once the link has closed.
+    /// The shortest round trip over roughly the last second; `None` before the first one, and once the link has closed.
     pub fn round_trip(&self) -> Option<Duration> {
         if self.is_open() { self.shared.pulse.lock().round_trip() } else { None }
     }
 
-    /// Whether nothing has arrived for about half a second. A pause of this process does not count.
+    /// Whether nothing has arrived for about half a second. A local process pause does not count.
     pub fn is_silent(&self) -> bool {
         self.shared.pulse.lock().is_silent()
     }
 
-    /// Whether the link has fallen silent repeatedly in the last seconds.
+    /// Whether the link has gone silent repeatedly in the last few seconds.
     pub fn is_unstable(&self) -> bool {
         self.shared.pulse.lock().is_unstable(Instant::now())
     }
 
-    /// The last time at which a frame had arrived only in part. A recent time means that a large message is in flight.
+    /// When a partial frame was last seen. A recent time means that a large message is in flight.
     pub fn partly_received_at(&self) -> Option<Instant> {
         self.shared.pulse.lock().partly_received_at
     }
 
-    /// Whether the link has not closed yet. An open link can still be silent.
+    /// Whether the link is still open. An open link can still be silent.
     pub fn is_open(&self) -> bool {
         !self.shared.closed.is_cancelled()
     }
@@ -343,7 +342,7 @@ impl<Out> LinkSender<Out> {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    /// Closes the connection. Messages that wait to be sent are lost, and calls fail.
+    /// Closes the connection. Queued messages are lost, and calls fail.
     pub fn close(&self) {
         self.shared.close();
     }
@@ -387,8 +386,8 @@ impl LinkCore {
         }
     }
 
-    /// Records a call that waits for its reply, and returns the number of the call. If the link is already closed, the
-    /// attempt to send the call drops `reply`, so the caller does not wait forever.
+    /// Registers a pending call and returns its number. If the link is already closed, the attempt to send the call
+    /// drops `reply`, so the caller does not wait forever.
     fn register(&self, reply: oneshot::Sender<Bytes>) -> u64 {
         let mut calls = self.calls.lock();
         calls.last += 1;
@@ -397,7 +396,7 @@ impl LinkCore {
         number
     }
 
-    /// Stops the link's tasks, and fails all calls that wait for a reply by dropping their channels.
+    /// Stops the link's tasks and fails all pending calls by dropping their channels.
     fn close(&self) {
         self.closed.cancel();
         self.calls.lock().waiting.clear();
@@ -436,8 +435,8 @@ impl LinkCore {
             }
             let now = Instant::now();
             if self.pulse.lock().is_dead(now) {
-                // Nothing was read for too long, for example because this process was paused. The other side has given
-                // up by now, and the bytes that have waited are too old to use. So close the link.
+                // Nothing was read for too long, for example because this process was paused. The peer has given up by
+                // now, and the buffered bytes are stale, so close the link.
                 return Err(io::ErrorKind::TimedOut.into());
             }
             self.pulse.lock().heard(now);
@@ -446,7 +445,7 @@ impl LinkCore {
                     received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
             }
-            // The buffer still holds the beginning of a frame, so a large message is in flight.
+            // The buffer still holds a partial frame, so a large message is in flight.
             if !buffer.is_empty() {
                 self.pulse.lock().partly_received_at = Some(now);
             }
@@ -461,15 +460,15 @@ impl LinkCore {
             Frame::Pong { sent_at } => self.pulse.lock().measured(self.opened_at.elapsed().saturating_sub(sent_at)),
             Frame::Reply(number, reply) => {
                 let caller = self.calls.lock().waiting.remove(&number)?;
-                // Sending fails if the caller no longer waits for the reply, which is harmless.
+                // Sending fails if the caller is no longer waiting for the reply, which is harmless.
                 let _ = caller.send(reply);
             }
         }
         None
     }
 
-    /// Sends pings until the other side has been silent for too long, and then returns a timeout error. One in
-    /// `PINGS_PER_PADDING` pings is padded to fill a packet, which detects networks that lose large packets.
+    /// Sends pings until the peer has been silent for too long, then returns a timeout error. One in
+    /// `PINGS_PER_PADDING` pings is padded to fill a packet, which detects networks that drop large packets.
     async fn ping(&self) -> io::Error {
         let mut ticks = ticks(PING_EVERY);
         for count in (1..=PINGS_PER_PADDING).cycle() {
@@ -504,7 +503,7 @@ pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Option<
     Ok(Some(buffer.split_to(length)))
 }
 
-/// Writes each queued frame after its length. Flushes only when the queue is empty, so that frames share packets.
+/// Writes each queued frame with a length prefix. Flushes only when the queue is empty, so that frames share packets.
 async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(READ_BYTES, writer);
     while let Some(frame) = frames.recv().await {

@@ -6,14 +6,15 @@ use std::{
 };
 
 pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
-/// A link is silent if no byte has arrived while this many pings were sent. TCP repairs a single lost packet sooner. We
-/// count pings instead of time, so that a pause of this process is not blamed on the other side.
+/// A link is silent if no byte has arrived while this many pings were sent. TCP retransmits a single lost packet
+/// sooner. We count pings instead of time, so that a local process pause is not blamed on the peer.
 const SILENT_PINGS: u32 = 4;
-/// A link that falls silent twice within this time is unstable.
+/// A link that goes silent twice within this time is unstable.
 const UNSTABLE_WINDOW: Duration = Duration::from_secs(15);
-/// A link closes after this time without a byte. TLS delivers records of 16 KiB, which take two seconds at 64 kbit/s.
+/// A link closes after receiving nothing for this long. TLS delivers records of 16 KiB, which take two seconds at 64
+/// kbit/s.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The round trip is the shortest of this many recent samples, so that a busy moment does not look like distance.
+/// The round trip is the shortest of this many recent samples, so that a load spike is not mistaken for distance.
 const ROUND_TRIP_SAMPLES: usize = 6;
 
 /// The liveness of one link: when bytes last arrived, and how long the recent pings took.
@@ -21,7 +22,7 @@ const ROUND_TRIP_SAMPLES: usize = 6;
 pub(super) struct Pulse {
     heard_at: Instant,
     pings_since_heard: u32,
-    /// When the link last fell silent, and the time before that.
+    /// The last two times the link went silent.
     fell_silent: [Option<Instant>; 2],
     round_trips: VecDeque<(Instant, Duration)>,
     pub(super) partly_received_at: Option<Instant>,
@@ -44,7 +45,7 @@ impl Pulse {
         self.pings_since_heard = 0;
     }
 
-    /// Records that a ping is being sent, and notes the time if the link falls silent with it.
+    /// Records that a ping is being sent, and notes the time if the link now counts as silent.
     pub(super) fn pinged(&mut self, now: Instant) {
         self.pings_since_heard += 1;
         if self.pings_since_heard == SILENT_PINGS {
@@ -54,8 +55,8 @@ impl Pulse {
 
     /// Records the round trip of a ping that has just returned, and forgets old samples.
     pub(super) fn measured(&mut self, round_trip: Duration) {
-        // Forget samples by their age, not only by their number. A congested link delivers few pongs, so the short
-        // round trips from before the congestion would otherwise stay for many seconds.
+        // Evict samples by age, not just by count. A congested link delivers few pongs, so the short round trips from
+        // before the congestion would otherwise stay for many seconds.
         let now = self.heard_at;
         self.round_trips.retain(|(at, _)| now - *at < PING_EVERY * ROUND_TRIP_SAMPLES as u32);
         self.round_trips.push_front((now, round_trip));
@@ -72,9 +73,9 @@ impl Pulse {
         self.pings_since_heard >= SILENT_PINGS
     }
 
-    /// Whether the link has fallen silent twice within [`UNSTABLE_WINDOW`].
+    /// Whether the link has gone silent twice within [`UNSTABLE_WINDOW`].
     pub(super) fn is_unstable(&self, now: Instant) -> bool {
-        // Index 1 holds the earlier of the last two times at which the link fell silent.
+        // Index 1 holds the earlier of the last two times the link went silent.
         self.fell_silent[1].is_some_and(|at| now - at < UNSTABLE_WINDOW)
     }
 

@@ -1,4 +1,4 @@
-//! Keeps a link to every replica, for a frontend or the catalog, and checks their health over it.
+//! Maintains a link to every replica, for a frontend or the catalog, and checks their health over it.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How long a stopping frontend waits for the replicas to close their links. It is short, because a silent replica
-/// delays the shutdown by this time.
+/// delays shutdown by this long.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The links of a frontend or the catalog to all replicas, and the [`Directory`] that their reports keep up to date.
@@ -37,15 +37,14 @@ pub struct Replicas {
     directory: watch::Sender<Directory>,
     lost_leader_at: Mutex<Option<Instant>>,
     links: Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>,
-    /// The address of a frontend's public listener, which it announces to the replicas. `None` in the catalog, and in a
-    /// frontend that is stopping.
+    /// The address of a frontend's public listener, which it advertises to the replicas. `None` in the catalog, and in
+    /// a frontend that is stopping.
     public: Mutex<Option<SocketAddr>>,
 }
 
 impl Replicas {
-    /// Prepares the links to the configured replicas; [`Self::run`] opens them. `cluster` is the cluster of this
-    /// process, if it knows that already. A frontend passes the address of its `public` listener, and the catalog
-    /// passes `None`.
+    /// Prepares the links to the configured replicas; [`Self::run`] opens them. `cluster` is this process's cluster, if
+    /// known. A frontend passes the address of its `public` listener, and the catalog passes `None`.
     pub fn new(
         config: &ClusterConfig,
         connector: Connector,
@@ -72,7 +71,7 @@ impl Replicas {
         self.directory.borrow()
     }
 
-    /// Returns a receiver that is notified of every update of the directory.
+    /// Returns a receiver that is notified of every directory update.
     pub fn watch(&self) -> watch::Receiver<Directory> {
         self.directory.subscribe()
     }
@@ -104,8 +103,8 @@ impl Replicas {
         self.links.lock().values().filter_map(LinkSender::round_trip).max().unwrap_or_default()
     }
 
-    /// Keeps the links open and checks the health of the replicas. Returns only if a restored cluster has replaced the
-    /// one of this process, which must then start again.
+    /// Keeps the links open and health-checks the replicas. Returns only if a restored cluster replaces the current
+    /// one, in which case the process must restart.
     pub async fn run(self: &Arc<Self>) -> Replaced {
         let mut directory = self.watch();
         tokio::select! {
@@ -130,7 +129,7 @@ impl Replicas {
         loop {
             let listed: Vec<(ReplicaId, String)> =
                 directory.borrow_and_update().addresses().map(|(id, address)| (id, address.to_owned())).collect();
-            // Abort the tasks whose pair of id and address is no longer listed. Then start a task for each new pair.
+            // Abort the tasks whose (id, address) pair is no longer listed. Then start a task for each new pair.
             running.retain(|replica, task: &mut tokio::task::AbortHandle| {
                 if !listed.contains(replica) {
                     task.abort();
@@ -162,7 +161,8 @@ impl Replicas {
                     link.offer(&self.health_check());
                     while let Some((report, _)) = link.receive().await {
                         self.update(|directory| directory.reported(id, link.cluster(), report));
-                        // This link was opened before the process knew its cluster, and leads to another one. Close it.
+                        // This link was opened before the process knew its cluster, and leads to a different cluster.
+                        // Close it.
                         if self.cluster().is_some_and(|own| own != *link.cluster()) {
                             break;
                         }
@@ -197,7 +197,7 @@ impl Replicas {
                 if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { Vec::new() };
             checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_usize };
             was_unreachable = unreachable;
-            // It asks the followers in turn, because one of them may be unfit to lead.
+            // It asks the followers round-robin, because one of them may be unable to lead.
             if checks_in_a_row >= 2
                 && let Some(&(follower, leader)) =
                     was_unreachable.get((checks_in_a_row - 2) % was_unreachable.len().max(1))
@@ -225,9 +225,8 @@ impl Replicas {
         }
     }
 
-    /// The address under which a frontend announces its public listener. Where the listener is bound to `0.0.0.0` or to
-    /// loopback, the address of this host is used once it is known, so that frontends on different hosts can be told
-    /// apart.
+    /// The address a frontend advertises for its public listener. If the listener is bound to `0.0.0.0` or to loopback,
+    /// the address of this host is used once it is known, so that frontends on different hosts can be distinguished.
     pub fn public(&self) -> Option<SocketAddr> {
         *self.public.lock()
     }
@@ -264,9 +263,9 @@ impl Replicas {
         });
     }
 
-    /// Tells the replicas that this frontend stops, and waits until they have closed their links.
+    /// Tells the replicas that this frontend is stopping, and waits for them to close their links.
     pub async fn leave(&self) {
-        // Forget the public address first. Otherwise a link that opens later would announce this frontend again.
+        // Clear the public address first. Otherwise a link that opens later would advertise this frontend again.
         *self.public.lock() = None;
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for link in &links {

@@ -8,14 +8,14 @@ use std::{
 use bazaar_protocol::MonotonicTime;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-/// A monotonic clock that counts from the moment of its creation. Times of two such clocks cannot be compared.
+/// A monotonic clock that counts from its creation. Times from different clocks cannot be compared.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     origin: Instant,
 }
 
 impl Clock {
-    /// Creates a clock whose time is zero now.
+    /// Creates a clock that starts at zero.
     pub fn start() -> Self {
         Self { origin: Instant::now() }
     }
@@ -25,22 +25,22 @@ impl Clock {
         self.at(Instant::now())
     }
 
-    /// Converts an instant to a time of this clock. An instant before the clock's start becomes zero.
+    /// Converts an instant to a time on this clock. An instant before the clock's start becomes zero.
     pub fn at(&self, instant: Instant) -> MonotonicTime {
         MonotonicTime::from_origin(instant.saturating_duration_since(self.origin))
     }
 
-    /// Converts a time of this clock to an instant, for example to sleep until then.
+    /// Converts a time on this clock to an instant, for example to sleep until then.
     pub fn instant(&self, time: MonotonicTime) -> Instant {
         self.origin + time.since_origin()
     }
 }
 
-/// Returns a timer that ticks at once, and then at each multiple of `every`. Missed ticks are skipped.
+/// Returns a timer that ticks immediately, then at each multiple of `every`. Missed ticks are skipped.
 ///
-/// All these timers of a process count from the same origin, because waking a process costs far more than most periodic
-/// work. If all intervals are multiples of 100 ms, the process wakes at most ten times a second for them, and the
-/// periodic messages of a link share their packets.
+/// All such timers in a process share the same origin, because waking a process costs far more than most periodic work.
+/// If all intervals are multiples of 100 ms, the process wakes at most ten times a second for them, and the periodic
+/// messages of a link share packets.
 pub fn ticks(every: Duration) -> Interval {
     static ORIGIN: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
     let mut ticks = interval_at(*ORIGIN, every);

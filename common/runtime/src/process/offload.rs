@@ -5,7 +5,7 @@ use std::{future, panic::resume_unwind};
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
-/// How many offloaded tasks run at the same time. Each one needs a CPU, and memory for a copy of its data.
+/// The maximum number of concurrent offloaded tasks. Each one needs a CPU, and memory for a copy of its data.
 const OFFLOADED_MAX: usize = 2;
 
 static SLOTS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
@@ -20,7 +20,7 @@ pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     });
     match done.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
-        // `work` has panicked, so continue that panic in the caller.
+        // `work` panicked, so propagate the panic to the caller.
         Err(Ok(panic)) => resume_unwind(panic),
         // The work was cancelled because the runtime is shutting down. Wait here until the runtime drops this task too.
         Err(Err(_)) => future::pending().await,

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-/// The open file limit that a process asks for. The system may grant less, and some systems reject higher values.
+/// The open file limit that a process requests. The system may grant less, and some systems reject higher values.
 const WANTED: u64 = 1 << 20;
 /// How many open files a process needs in addition to its connections.
 const OTHERS: u64 = 64;
@@ -23,8 +23,8 @@ pub fn raise_limit(connections: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns `part` percent of the open file limit. Every component that can open many files keeps to such a share, so
-/// that together they stay below the limit. Otherwise a database could fail, or processes could not connect to each
+/// Returns `part` percent of the open file limit. Every component that can open many files stays within such a share,
+/// so that together they stay below the limit. Otherwise a database could fail, or processes could not connect to each
 /// other.
 pub fn percent(part: u64) -> usize {
     let files = u128::from(limit()) * u128::from(part) / 100;

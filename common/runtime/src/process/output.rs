@@ -45,24 +45,24 @@ pub fn refuse(error: &clap::Error) -> ! {
     std::process::exit(if !error.use_stderr() && report_failure() { 1 } else { error.exit_code() })
 }
 
-/// Remembers the first error of stdout for [`finish`]. A closed pipe is ignored.
+/// Records the first stdout error for [`finish`]. A broken pipe is ignored.
 fn note(error: io::Error) {
     if error.kind() != ErrorKind::BrokenPipe {
         let _ = FAILURE.set(error);
     }
 }
 
-/// Returns the first error that occurred while writing to stdout, unless it was a closed pipe.
+/// Returns the first stdout write error, unless it was a broken pipe.
 pub fn failure() -> Option<anyhow::Error> {
     FAILURE.get().map(|error| anyhow!("cannot write to standard output: {error}"))
 }
 
-/// Prints the remembered error of stdout, and returns whether there was one.
+/// Prints the recorded stdout error and returns whether there was one.
 fn report_failure() -> bool {
     failure().inspect(print_error).is_some()
 }
 
-/// Whether the terminal understands no escape sequences, as in an editor's shell.
+/// Whether the terminal does not support escape sequences, as in an editor's shell.
 pub fn is_dumb_terminal() -> bool {
     std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
@@ -73,7 +73,7 @@ pub fn print_error(error: &anyhow::Error) {
     let line = format!("error: {}\n", text.trim().replace('\n', " "));
     let is_queued = LOGS.push_last(&line);
     if !is_queued {
-        // If this fails too, there is no other place to report it.
+        // If this fails too, there is nowhere else to report it.
         let _ = std::io::stderr().write_all(line.as_bytes());
     }
 }

@@ -48,12 +48,12 @@ use crate::{
 const CONNECTIONS_MIN: u64 = 128;
 /// How long a process waits on exit for blocking work, such as name lookups.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
-/// How often histogram samples are aggregated. The interval is short, because the work grows with the number of samples
-/// that have piled up.
+/// How often histogram samples are aggregated. The interval is short, because the work grows with the number of pending
+/// samples.
 const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// The error with which a server ends when a restored cluster has replaced its own. A running process never changes its
-/// cluster, so [`main_with`] reacts by restarting the process.
+/// The error a server returns when a restored cluster replaces its own. A running process never changes its cluster, so
+/// [`main_with`] reacts by restarting the process.
 #[derive(Debug, thiserror::Error)]
 #[error("most replicas now belong to the restored cluster {successor}")]
 pub struct Replaced {
@@ -97,7 +97,7 @@ pub enum LogFormat {
 }
 
 impl CommonArgs {
-    /// Reads the configuration file, and applies the flags for TLS and tokens to it. Fails if tokens are on without
+    /// Reads the configuration file, and applies the TLS and token flags to it. Fails if tokens are enabled without
     /// TLS.
     pub fn load_config(&self) -> Result<ClusterConfig> {
         let mut config = read_cluster_config(&self.config)?;
@@ -106,12 +106,12 @@ impl CommonArgs {
         Ok(config)
     }
 
-    /// Resolves a path from the configuration file. Relative paths start at the directory of that file.
+    /// Resolves a path from the configuration file. Relative paths are resolved against that file's directory.
     pub fn beside_config(&self, path: &str) -> PathBuf {
         self.config.parent().unwrap_or(Path::new(".")).join(path)
     }
 
-    /// Sets up logging with the chosen filter and format, and starts the thread that writes the lines.
+    /// Sets up logging with the chosen filter and format, and starts the writer thread.
     fn start_logs(&self) -> Result<()> {
         let filter = parse_log_filter(&self.log)?;
         let logs = tracing_subscriber::fmt::layer()
@@ -132,8 +132,8 @@ impl CommonArgs {
     }
 }
 
-/// Parses a filter such as `info,openraft=error`. The library's own parser would take a misspelt level for the name of a
-/// module, and silently log nothing.
+/// Parses a filter such as `info,openraft=error`. The library's own parser would treat a misspelt level as a module
+/// name and silently log nothing.
 fn parse_log_filter(text: &str) -> Result<Targets> {
     let add = |filter: Targets, part: &str| {
         let level = |text: &str| Some(text).filter(|text| !text.is_empty())?.parse::<LevelFilter>().ok();
@@ -147,18 +147,18 @@ fn parse_log_filter(text: &str) -> Result<Targets> {
     text.split(',').try_fold(Targets::new(), add).with_context(|| format!("invalid log filter '{text}'; {form}"))
 }
 
-/// Reads and parses the cluster's configuration file. Errors name the file.
+/// Reads and parses the cluster's configuration file. Errors include the path.
 pub fn read_cluster_config(path: &Path) -> Result<ClusterConfig> {
     let text = read_config_file(path).map_err(|error| anyhow!("{error:#}; choose another file with --config"))?;
     ClusterConfig::parse(&text).with_context(|| path.display().to_string())
 }
 
-/// Reads a text file. An error names the file.
+/// Reads a text file. Errors include the path.
 pub fn read_config_file(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Binds a listener. `what` names it in errors, such as "the frontend's public listener".
+/// Binds a listener. `what` identifies it in errors, such as "the frontend's public listener".
 pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Result<TcpListener> {
     let mut result = TcpListener::bind((address.host(), address.port())).await;
     // '[::]' stands for all addresses of both families, so it must also work with a kernel that has no IPv6.
@@ -188,7 +188,7 @@ pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Resu
 /// looks healthy there, while all other machines get "connection refused".
 pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) {
     let host = address.host();
-    // An IP address, or a name with `localhost` in it, shows that the operator has chosen loopback on purpose.
+    // An IP address, or a name with `localhost` in it, shows that the operator chose loopback deliberately.
     let is_meant = address.ip().is_some() || host.split('.').any(|label| label.eq_ignore_ascii_case("localhost"));
     if resolved.is_loopback() && !is_meant {
         tracing::warn!(
@@ -202,8 +202,8 @@ pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) 
 /// Runs a server from start to exit: sets up logs, traces and a runtime with `threads` threads (ADR 0009), and calls
 /// `run`. SIGTERM and SIGINT cancel the token that `run` receives.
 ///
-/// If `run` fails, its error is printed on one line and the exit code is 1. After the error [`Replaced`], the process
-/// restarts instead.
+/// If `run` fails, its error is printed on one line and the exit code is 1. On [`Replaced`], the process restarts
+/// instead.
 pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> !
 where
     F: FnOnce(CancellationToken) -> Fut,
@@ -217,7 +217,7 @@ where
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();
             cancel_on_signal(shutdown.clone())?;
-            // The first thread for blocking work must exist before the process serves. `upkeep_metrics` keeps it alive.
+            // The first blocking thread must exist before the process starts serving. `upkeep_metrics` keeps it alive.
             tokio::task::spawn_blocking(|| ()).await?;
             tokio::spawn(upkeep_metrics());
             set_slow_ms(common.slow_request_ms);
@@ -264,7 +264,7 @@ pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
     end_process(code)
 }
 
-/// Ends a server with `_exit`. The usual exit destroys the static objects of RocksDB, and a thread that still uses them
+/// Terminates a server with `_exit`. A normal exit destroys RocksDB's static objects, and a thread that still uses them
 /// would crash the process. Such threads remain after [`exit_now`], and after blocking work outlasts [`BLOCKED_MAX`].
 fn end_process(code: i32) -> ! {
     LOGS.flush();
@@ -275,15 +275,15 @@ fn end_process(code: i32) -> ! {
 pub fn restart_now() -> std::io::Error {
     LOGS.flush();
     let mut arguments = std::env::args_os();
-    // Run the binary under the name with which it was started. `current_exe` would name a deleted file after an
+    // Run the binary under the name with which it was started. `current_exe` would point to a deleted file after an
     // upgrade.
     Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
 }
 
-/// Aggregates histogram samples, which would otherwise fill the memory until the next `GET /metrics`.
+/// Aggregates histogram samples, which would otherwise accumulate in memory until the next `GET /metrics`.
 ///
-/// This also keeps one thread for blocking work alive. If the system refuses to create a thread and tokio has no such
-/// thread at all, tokio panics. If it has one, the work just waits for that thread.
+/// This also keeps one blocking thread alive. If the system cannot create a thread and tokio has no such thread at all,
+/// tokio panics. If it has one, the work just waits for that thread.
 async fn upkeep_metrics() {
     let mut ticks = super::clock::ticks(METRICS_UPKEEP_EVERY);
     loop {
@@ -293,11 +293,11 @@ async fn upkeep_metrics() {
     }
 }
 
-/// Installs the handlers with which SIGTERM and SIGINT cancel `shutdown`.
+/// Installs SIGTERM and SIGINT handlers that cancel `shutdown`.
 fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
-    // SIGHUP reloads files (see `reload`). The handler stays installed, so that SIGHUP never ends the process.
+    // SIGHUP reloads files (see `reload`). The handler stays installed, so that SIGHUP never terminates the process.
     drop(signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?);
     tokio::spawn(async move {
         tokio::select! {

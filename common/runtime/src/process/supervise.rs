@@ -3,9 +3,9 @@
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Watches a background task that must run until `shutdown`. If the task ends earlier, returns an error that names it
-/// as `what`; otherwise never returns. After such an error the process must exit, because it would seem healthy without
-/// doing its work.
+/// Watches a background task that must run until `shutdown`. If the task exits early, returns an error that identifies
+/// it as `what`; otherwise never returns. After such an error the process must exit, because it would seem healthy
+/// without doing its work.
 pub async fn ended_early(task: &mut JoinHandle<()>, what: &str, shutdown: &CancellationToken) -> anyhow::Error {
     let result = task.await;
     if shutdown.is_cancelled() {

@@ -3,7 +3,7 @@
 //! Each machine has its own copy of these files. One that was off during a change comes back with the old ones, and would
 //! for example accept a revoked token. So each process notes a hash of what it has loaded. Frontends and the catalog
 //! send their hashes with every health check, and each replica compares them with its own, in a [`Comparison`]. Two
-//! replicas need no comparison of their own: if they differ, every frontend differs from one of them.
+//! replicas need no direct comparison: if they differ, every frontend differs from one of them.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::telemetry::warnings::{self, Topic};
 
-/// Processes load a changed file at different times, so a difference counts only after two of their reloads.
+/// Processes load a changed file at different times, so a mismatch counts only after two reloads.
 const PATIENCE: Duration = super::reload::RELOAD_EVERY.saturating_mul(2);
 
 static OWN: Mutex<Fingerprints> = Mutex::new(Fingerprints::new());
@@ -26,8 +26,8 @@ pub(crate) fn note(subject: Shared, content: &[u8]) {
     OWN.lock().insert(subject, u64::from_be_bytes(hash));
 }
 
-/// Records the settings on which access depends. Timing may differ between hosts. Addresses are left out too,
-/// because a new replica is in the configuration of some processes before the others restart.
+/// Records the settings that affect access. Timing may differ between hosts. Addresses are excluded too, because a new
+/// replica is in the configuration of some processes before the others restart.
 pub(crate) fn note_settings(config: &ClusterConfig) {
     let access = config.auth.as_ref().map(|auth| auth.anonymous_reads);
     note(Shared::Settings, &bazaar_shop::codec::encode(&access));
@@ -38,16 +38,16 @@ pub(crate) fn own() -> Fingerprints {
     OWN.lock().clone()
 }
 
-/// Compares one other process with this one, for as long as their link is open. Dropping it ends its warning.
+/// Compares one other process with this one, for as long as their link is open. Dropping it clears its warning.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// The name of the other process, and since when it differs.
+    /// The other process's name, and when the mismatch started.
     differs: Option<(String, Instant)>,
 }
 
 impl Comparison {
-    /// Takes the newest hashes of the process `other`, and warns if they have differed from those of `own_name` for some
-    /// time.
+    /// Records the latest hashes of the process `other`, and warns if they have differed from those of `own_name` for
+    /// some time.
     pub fn update(&mut self, own_name: &str, other: &str, theirs: &Fingerprints, now: Instant) {
         let own = own();
         let differing = theirs.iter().filter(|(subject, hash)| own.get(subject).is_some_and(|own| own != *hash));

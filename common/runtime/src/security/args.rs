@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 use bazaar_protocol::config::{AuthConfig, ClusterConfig, TlsConfig};
 use clap::{Args, Command, FromArgMatches};
 
-/// They override the configuration file. Paths are relative to the current directory. `{process}` in the path of a TLS file
-/// stands for the name of the process.
+/// They override the configuration file. Paths are relative to the current directory. `{process}` in the path of a TLS
+/// file stands for the name of the process.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SecurityArgs {
     /// CA certificates that all processes trust. TLS also needs --tls-certificate and --tls-key.
@@ -55,8 +55,8 @@ impl SecurityArgs {
         Ok(())
     }
 
-    /// Merges the TLS arguments with the settings of the configuration file; the arguments win. Fails if only some of
-    /// `ca`, `certificate` and `key` are set.
+    /// Merges the TLS arguments with the configuration file; the arguments take precedence. Fails if only some of `ca`,
+    /// `certificate` and `key` are set.
     fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
         let (ca, certificate, key, public) = match in_file {
             Some(tls) => {
@@ -83,8 +83,8 @@ impl SecurityArgs {
     }
 }
 
-/// Fails if tokens are on without TLS. Only certificates authenticate the processes, so anyone could bypass the tokens
-/// on an internal listener.
+/// Fails if tokens are enabled without TLS. Only certificates authenticate the processes, so anyone could bypass the
+/// tokens on an internal listener.
 pub(crate) fn check_tokens(config: &ClusterConfig) -> Result<()> {
     if config.auth.is_some() && config.tls.is_none() {
         bail!(

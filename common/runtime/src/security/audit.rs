@@ -10,8 +10,8 @@ use crate::{
     telemetry::log_limit::RateLimit,
 };
 
-/// How many refusals are logged in one interval. Anybody can cause a refusal, so these lines must not be able to fill a
-/// disk. The limits here allow about 20 MB a day.
+/// How many denials are logged per interval. Anyone can trigger one, so these lines must not be able to fill a disk.
+/// The limits here allow about 20 MB a day.
 const REFUSALS_PER_INTERVAL_MAX: u64 = 5;
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 const QUOTED_CHARS_MAX: usize = 160;
@@ -38,8 +38,8 @@ impl Requester {
         Some(Self { remote: *extensions.get()?, token: extensions.get::<Sender>().and_then(Sender::scope).cloned() })
     }
 
-    /// Logs what the request asks for, such as `remove replica 4`. Call it before the action, so that no crash or
-    /// disconnect can leave an action without its line.
+    /// Logs the requested action, such as `remove replica 4`. Call it before the action, so that no crash or disconnect
+    /// can leave an action unlogged.
     pub fn log(&self, action: impl fmt::Display) {
         tracing::info!(
             address = %self.remote.address,
@@ -50,8 +50,8 @@ impl Requester {
     }
 }
 
-/// Logs that access was refused to `remote`. During a flood of refusals most lines are left out, and the next line that
-/// is written says how many.
+/// Logs that `remote` was denied access. During a flood most lines are suppressed, and the next line logged reports how
+/// many.
 pub(crate) fn log_refusal(remote: Remote, what: impl fmt::Display, reason: &str) {
     static LINES: RateLimit = RateLimit::new(REFUSALS_PER_INTERVAL_MAX, REFUSAL_INTERVAL);
     let Some(not_logged) = LINES.allows() else { return };

@@ -16,7 +16,7 @@ use axum::{
 };
 use bazaar_protocol::config::ClusterConfig;
 
-/// The host names under which the configuration says that the processes of a cluster are reached.
+/// The configured host names of the cluster's processes.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterNames {
     hosts: Arc<[String]>,
@@ -32,7 +32,7 @@ impl ClusterNames {
         Self { has_public_name: public_name.is_some(), hosts: hosts.chain(public_name).collect() }
     }
 
-    /// Returns the values of `Host` that a listener without TLS at `address` accepts. If other machines can reach the
+    /// Returns the `Host` values that a plaintext listener at `address` accepts. If other machines can reach the
     /// listener and no public name is configured, we cannot know its names, so it accepts all.
     pub(crate) fn allowed_at(&self, address: IpAddr) -> AllowedHosts {
         if address.is_loopback() || self.has_public_name {
@@ -43,7 +43,7 @@ impl ClusterNames {
     }
 }
 
-/// The values of `Host` that a listener accepts.
+/// The `Host` values that a listener accepts.
 #[derive(Debug, Clone)]
 pub(crate) enum AllowedHosts {
     Any,
@@ -60,15 +60,15 @@ impl AllowedHosts {
     }
 }
 
-/// Returns the reason if the request comes from another website. Only a public listener has pages of its own.
+/// Returns the reason if the request is cross-site. Only a public listener serves pages.
 pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) -> Result<(), &'static str> {
     let headers = request.headers();
-    // Only a wrong `Host` is rejected here. A request without that header cannot come from a browser.
+    // Only an unexpected `Host` is rejected here. A request without that header cannot come from a browser.
     if headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| hosts.contains(host))) {
         return Err("unknown host name; use localhost or an IP address, or set frontend.public_name to this name");
     }
-    // A foreign page can load an internal URL as an image, which is a `GET` without `Origin` and could start a backup.
-    // So reject cross-site requests, except when the visitor follows a link (`document`).
+    // A third-party page can load an internal URL as an image, which is a `GET` without `Origin` and could start a
+    // backup. So reject cross-site requests, except when the visitor follows a link (`document`).
     let is = |name, value| headers.get(name).is_some_and(|found| found == value);
     if !is_public && is("sec-fetch-site", "cross-site") && !is("sec-fetch-dest", "document") {
         return Err("cross-site requests are not allowed on this listener");
@@ -87,7 +87,7 @@ pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) ->
     Ok(())
 }
 
-/// Whether `Origin` names the host of the request. Its scheme can differ from ours if a proxy terminates TLS.
+/// Whether `Origin` matches the request's host. Its scheme can differ from ours if a proxy terminates TLS.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let origin = header_text(headers, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
     let Some(((scheme, origin), host)) = origin.zip(header_text(headers, &header::HOST)) else { return false };
@@ -96,7 +96,7 @@ pub fn is_same_origin(headers: &HeaderMap) -> bool {
         "https" => ":443",
         _ => return false,
     };
-    // A proxy may add the default port to `Host`, which browsers leave out.
+    // A proxy may add the default port to `Host`, which browsers omit.
     origin.trim_end_matches(default_port).eq_ignore_ascii_case(host.trim_end_matches(default_port))
 }
 

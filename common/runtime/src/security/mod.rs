@@ -7,7 +7,7 @@
 //! - Clients that exceed their permissions. [`auth`] checks a request's token, its scopes and its account.
 //! - Websites that abuse a visitor's browser. [`cross_site`] rejects their requests, even in a cluster without TLS.
 //!
-//! [`audit`] logs refusals and operator actions. `reload.rs` loads changed certificates and tokens without a restart,
+//! [`audit`] logs denials and operator actions. `reload.rs` loads changed certificates and tokens without a restart,
 //! and [`agreement`] detects a machine whose copies differ.
 //!
 //! TLS and tokens are optional, but `args.rs` rejects two unsafe combinations at startup. Tokens need TLS, because

@@ -12,17 +12,17 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::telemetry::warnings::{self, Topic};
 
-/// How often the files are read again. SIGHUP reloads them immediately.
+/// How often the files are reloaded. SIGHUP reloads them immediately.
 pub(super) const RELOAD_EVERY: Duration = Duration::from_secs(5);
 
-/// Starts a task that calls `reload` every few seconds and at each SIGHUP, on a thread where it may block. The task
-/// ends when `files` has been dropped everywhere else.
+/// Starts a task that calls `reload` every few seconds and on each SIGHUP, on a blocking thread. The task ends when
+/// `files` has been dropped everywhere else.
 pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T)) -> io::Result<()> {
     tokio::spawn(reload_loop(Arc::downgrade(files), reload, signal(SignalKind::hangup())?));
     Ok(())
 }
 
-/// Calls `reload` at each SIGHUP and every `RELOAD_EVERY`, until the last strong reference to `files` is dropped.
+/// Calls `reload` on each SIGHUP and every `RELOAD_EVERY`, until the last strong reference to `files` is dropped.
 async fn reload_loop<T: Send + Sync + 'static>(files: Weak<T>, reload: fn(&T), mut hangup: Signal) {
     loop {
         tokio::select! {
@@ -54,7 +54,7 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     }
 
     /// Reads the files with `read`, and if their content has changed, replaces the value with the result of `parse`. If
-    /// either step fails, the previous value stays, and a warning names `what` and `file`.
+    /// either step fails, the previous value is kept, and a warning mentions `what` and `file`.
     pub(crate) fn reload(
         &self,
         what: &str,
@@ -78,7 +78,7 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     }
 }
 
-/// Warns that invalid entries of `file` were skipped, or ends that warning if there are no `mistakes`. We skip such
+/// Warns that invalid entries of `file` were skipped, or clears that warning if there are no `mistakes`. We skip such
 /// entries instead of rejecting the file, because otherwise an entry that was deleted in the same edit would stay
 /// trusted.
 pub(crate) fn warn_of_skipped(file: &str, mistakes: &[anyhow::Error]) {

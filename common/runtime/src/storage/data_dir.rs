@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
 /// If this file exists beside the data directories, `bazaar cluster` does not bootstrap the cluster again.
 pub const BOOTSTRAPPED_FILE: &str = "bootstrapped";
-/// The file with the kind of the process and the format of the data, such as `catalog format 1`.
+/// The file that records the process kind and data format, such as `catalog format 1`.
 pub const MARKER: &str = "BAZAAR";
 /// The file that a running process locks.
 pub const LOCK: &str = "LOCK";
@@ -31,8 +31,8 @@ pub struct DataDir {
 
 impl DataDir {
     /// Opens and locks the data directory of a process, and creates it if necessary. `kind` is `order-replica` or
-    /// `catalog`, and `format` is the version of its data. Fails if the directory is in use, or has data of another kind
-    /// or format.
+    /// `catalog`, and `format` is the version of its data. Fails if the directory is in use, or has data of another
+    /// kind or format.
     pub fn open(path: &Path, kind: &str, format: u32) -> Result<Self> {
         let shown = path.display();
         make_private(path).with_context(|| format!("cannot create the data directory {shown}"))?;
@@ -76,7 +76,7 @@ impl DataDir {
             bail!("directory {shown} not found");
         }
         let marker = path.join(MARKER);
-        // Use `try_exists`, because `exists` would also return false if this user may not read the directory.
+        // Use `try_exists`, because `exists` would also return false if this user cannot read the directory.
         if !marker.try_exists().with_context(|| format!("cannot read {}", marker.display()))? {
             bail!("{shown} is not a data directory{}", contained_replicas(path));
         }
@@ -89,12 +89,12 @@ impl DataDir {
     pub fn lock_stopped(path: &Path) -> Result<Self> {
         let shown = path.display();
         let lock = match File::open(path.join(LOCK)) {
-            // A copy of a data directory may lack the lock file. A running process would have created that file, so no
-            // process uses the directory, and we continue without a lock.
+            // A copy of a data directory may be missing the lock file. A running process would have created that file,
+            // so no process uses the directory, and we continue without a lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self { path: path.to_owned(), _lock: None });
             }
-            lock => lock.with_context(|| format!("cannot read the lock of {shown}"))?,
+            lock => lock.with_context(|| format!("cannot read the lock file in {shown}"))?,
         };
         match lock.try_lock_shared() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(lock) }),
@@ -117,7 +117,7 @@ pub fn has_marker(path: &Path, kind: &str) -> bool {
     format.is_some_and(|format| format.parse::<u32>().is_ok())
 }
 
-/// Creates a directory that only its owner can use, whatever the umask.
+/// Creates a directory that only its owner can use, regardless of the umask.
 pub fn make_private(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -128,7 +128,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(PRIVATE).create(path)
 }
 
-/// Tries to revoke other users' access to a data directory. One that an operator has created may allow too much.
+/// Tries to revoke other users' access to a data directory. One created by an operator may be too permissive.
 fn restrict_permissions(path: &Path) {
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o777 & !PRIVATE != 0) {
         // This fails if the directory belongs to another user. We ignore the error, because this process may then
@@ -142,8 +142,8 @@ pub fn is_from_file_system(name: &OsStr) -> bool {
     name == "lost+found" || name == ".snapshot"
 }
 
-/// Returns the end of an error message that lists the replicas' directories in `path`, or an empty string. It helps users
-/// who have named the parent of the data directories by mistake.
+/// Returns an error message suffix that lists the replicas' directories in `path`, or an empty string. It helps users
+/// who passed the parent of the data directories by mistake.
 fn contained_replicas(path: &Path) -> String {
     let names = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let names = names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with("replica-"));
@@ -155,7 +155,7 @@ fn contained_replicas(path: &Path) -> String {
 /// Fails if the directory `path` has no `marker` file but has other files, which then belong to another application.
 fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
     let shown = path.display();
-    // These files are allowed, because a first start leaves them if it is interrupted before it writes the marker.
+    // These files are allowed, because the first start leaves them behind if interrupted before writing the marker.
     let leftovers = [Path::new(LOCK).to_owned(), draft_of(Path::new(MARKER))];
     let foreign = fs::read_dir(path)
         .with_context(|| format!("cannot read the data directory {shown}"))?
@@ -183,7 +183,7 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
     }
     let found = found.trim();
     let shown = path.display();
-    // The pair says whether the marker names the right kind of process, and which format number it has.
+    // The pair says whether the marker has the expected process kind, and which format number it has.
     match found.rsplit_once(" format ").map(|(found_kind, number)| (found_kind == kind, number.parse::<u32>())) {
         Some((true, Ok(number))) => {
             let version = if number > format { "a newer version" } else { "an older version" };
@@ -212,7 +212,7 @@ pub fn write_durably(path: &Path, content: &[u8]) -> std::io::Result<()> {
     write_with_sync(path, content, File::sync_all)
 }
 
-/// Like [`write_durably`]. Tests pass their own `sync`, to look at the files between the steps.
+/// Like [`write_durably`]. Tests pass their own `sync`, to inspect the files between the steps.
 fn write_with_sync(
     path: &Path,
     content: &[u8],
@@ -221,8 +221,8 @@ fn write_with_sync(
     let directory = path.parent().unwrap_or(Path::new("."));
     let draft = draft_of(path);
     let mut file = File::create(&draft)?;
-    // If the write or the sync fails, the content of the draft is unknown. Delete it, so that the next attempt starts
-    // with a new file.
+    // If the write or the sync fails, the temporary file's content is unknown. Delete it, so that the next attempt
+    // starts with a new file.
     file.write_all(content).and_then(|()| sync(&file)).inspect_err(|_| drop(fs::remove_file(&draft)))?;
     fs::rename(&draft, path)?;
     // Sync the directory too, so that the rename survives a crash.

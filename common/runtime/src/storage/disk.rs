@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use crate::telemetry::warnings::{self, Topic};
 
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// The maximum number of bytes that one compaction of RocksDB writes before it deletes its input, with our settings.
+/// The maximum number of bytes that one RocksDB compaction writes before it deletes its input, with our settings.
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
-/// With this much free space, even a large disk causes no warning. It is enough for more than 20 million orders.
+/// With this much free space, even a large disk triggers no warning. It is enough for more than 20 million orders.
 const PLENTY_BYTES: u64 = 5 << 30;
-/// The minimum number of free inodes with which a disk counts as having room. Each file takes one, and this many are
-/// enough to flush both databases and to create a checkpoint.
+/// The minimum number of free inodes for a disk to count as having space. Each file takes one, and this many are enough
+/// to flush both databases and to create a checkpoint.
 const INODES_MIN: u64 = 64;
 const PLENTY_INODES: u64 = 1_000;
 
-/// How much space is left on a disk, from the best state to the worst.
+/// How much space is left on a disk, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Room {
     #[default]
     Enough,
-    /// Space is so low that the reserve was given up. The freed space is for finishing work that has already begun.
+    /// Space is so low that the reserve was released. The freed space is for finishing work in progress.
     Reserve,
     /// Half of the freed reserve is used up too, or hardly any inodes are left. The rest is kept for flushes and
     /// backups.
@@ -72,11 +72,11 @@ impl Space {
         self.reserve() + stored.min(COMPACTION_BYTES_MAX)
     }
 
-    /// Rates the free space for a database of `stored` bytes.
+    /// Classifies the free space for a database of `stored` bytes.
     fn room(self, stored: u64, reserve: Reserve) -> Room {
         let has_reserve = reserve == Reserve::Allocated;
-        // If the reserve is not allocated, there must also be space for it, plus a quarter. Without that quarter, the
-        // next few writes would make us give the reserve up again.
+        // If the reserve is not allocated, there must also be space for it, plus a quarter. Without that hysteresis,
+        // the next few writes would release the reserve again.
         let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
         if self.free_inodes < INODES_MIN / 2 {
             Room::Exhausted
@@ -89,8 +89,7 @@ impl Space {
         }
     }
 
-    /// Returns a message for the operator if space or inodes are running low. It comes well before the reserve is
-    /// needed.
+    /// Returns a warning if space or inodes are running low. It fires well before the reserve is needed.
     fn warning(self, stored: u64) -> Option<String> {
         if self.free_inodes < PLENTY_INODES {
             return Some(format!("only {} inodes are free on the disk; delete unrelated files", self.free_inodes));
@@ -103,13 +102,13 @@ impl Space {
 
 /// How many of its own diagnostic files (`LOG`) each RocksDB keeps.
 pub const INFO_LOGS_KEPT: usize = 2;
-/// RocksDB begins a new diagnostic file at this size. By default, it does so only when it is opened.
+/// RocksDB rotates its diagnostic log at this size. By default, it does so only when it is opened.
 pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 
-/// Whether the disk of `directory` has enough free space for a replica with `stored` bytes of data to keep taking trades.
-/// This call blocks.
+/// Whether the disk of `directory` has enough free space for a replica with `stored` bytes of data to keep accepting
+/// trades. This call blocks.
 pub fn has_room_for_replica(directory: &Path, stored: u64) -> bool {
-    // A disk of unknown size counts as having room.
+    // A disk of unknown size counts as having enough space.
     Space::of(directory).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
 }
 
@@ -131,14 +130,14 @@ impl Disk {
         Self { directory: directory.to_owned(), reserve: None }
     }
 
-    /// Measures the free space and returns its rating. Allocates the reserve if there is enough space, frees it if not,
-    /// and updates the warning about the disk. `stored` is the size of the database in bytes. This call blocks.
+    /// Measures and classifies the free space. Allocates the reserve if there is enough space, frees it if not, and
+    /// updates the disk warning. `stored` is the size of the database in bytes. This call blocks.
     pub fn check(&mut self, stored: u64) -> Room {
         let Some(space) = Space::of(&self.directory) else { return Room::Enough };
         warnings::set(Topic::Disk, "", space.warning(stored));
         let room = space.room(stored, if self.reserve.is_some() { Reserve::Allocated } else { Reserve::Missing });
         if room != Room::Enough {
-            // Closing the reserve file frees its space, because the file has no name.
+            // Closing the reserve file frees its space, because the file is unlinked.
             self.reserve = None;
         } else if self.reserve.is_none() {
             self.reserve = self.allocate(space.reserve());
@@ -146,13 +145,13 @@ impl Disk {
         room
     }
 
-    /// Creates the reserve: an open file of `bytes` bytes whose name is already deleted.
+    /// Creates the reserve: an open, unlinked file of `bytes` bytes.
     fn allocate(&self, bytes: u64) -> Option<File> {
         let path = self.directory.join("reserve");
         let file = File::create(&path).ok()?;
         fs::remove_file(path).ok()?;
-        // Not every file system can allocate space in advance, so a failure is ignored. The margin of free space still
-        // protects against the writes of this process.
+        // Not every file system supports preallocation, so a failure is ignored. The free space margin still protects
+        // against this process's writes.
         let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
         Some(file)
     }

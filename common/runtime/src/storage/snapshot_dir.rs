@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of files that the manifest of a snapshot may list.
+/// The maximum number of files in a snapshot manifest.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 const READ_BYTES: usize = 256 * 1024;
 
@@ -19,7 +19,7 @@ pub struct SnapshotDir {
     pub path: PathBuf,
 }
 
-/// The name, size and checksum of one file of a snapshot. A list of these is the snapshot's manifest.
+/// The name, size and checksum of one snapshot file. A list of these is the snapshot's manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFile {
     pub name: String,
@@ -45,7 +45,7 @@ impl SnapshotDir {
         Ok(files)
     }
 
-    /// Checks that the directory has exactly the files of a manifest. Reads all of them, so it blocks.
+    /// Checks that the directory contains exactly the files in a manifest. Reads all of them, so it blocks.
     pub fn verify(&self, manifest: &[SnapshotFile]) -> io::Result<()> {
         let found = self.files()?;
         for expected in manifest {
@@ -76,7 +76,7 @@ impl SnapshotDir {
     }
 }
 
-/// Checks the file names in a received manifest. Call this before one of them is used as a path.
+/// Validates the file names in a received manifest. Call this before using any of them as a path.
 pub fn check_manifest(manifest: &[SnapshotFile]) -> io::Result<()> {
     if manifest.len() > SNAPSHOT_FILES_MAX {
         return Err(corrupt(&format!("it has {} files, the maximum is {SNAPSHOT_FILES_MAX}", manifest.len())));

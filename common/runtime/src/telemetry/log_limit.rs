@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Allows a fixed number of log lines per interval, and counts the lines beyond that.
+/// Allows a fixed number of log lines per interval, and counts the excess.
 #[derive(Debug)]
 pub struct RateLimit {
-    /// The number of lines that are allowed in one interval.
+    /// The number of lines allowed per interval.
     lines_max: u64,
     interval: Duration,
     /// The start of the current interval, and its lines so far.
@@ -36,7 +36,7 @@ impl RateLimit {
             *lines += 1;
             return if *lines <= self.lines_max { Some(0) } else { None };
         }
-        // This line begins a new interval, and reports how many lines of the previous one were over the limit.
+        // This line starts a new interval, and reports how many lines of the previous one were over the limit.
         let previous = current.replace((now, 1));
         Some(previous.map_or(0, |(_, lines)| lines.saturating_sub(self.lines_max)))
     }

@@ -16,11 +16,11 @@ use std::{
 
 use crate::telemetry::metrics::DROPPED_LOG_LINES;
 
-/// How many bytes of log lines may wait to be written. Lines that do not fit are dropped.
+/// The log queue's capacity in bytes. Lines that do not fit are dropped.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// How long a process waits on exit until the last lines are written.
+/// How long a process waits on exit for the log to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a retry if another process has made the shared stderr non-blocking.
+/// Retry delay if another process has made the shared stderr non-blocking.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) static LOGS: Logs = Logs::new();
@@ -48,7 +48,7 @@ impl Logs {
         Self { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 
-    /// Starts the thread that writes the queued lines, and makes panics go through this queue too.
+    /// Starts the writer thread and routes panics through this queue too.
     pub(crate) fn start(&'static self) -> io::Result<()> {
         thread::Builder::new().name("logs".into()).spawn(|| self.write_to(io::stderr()))?;
         self.queue().is_started = true;
@@ -57,7 +57,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Queues the last line of a process, even if the queue is full. Returns `false` if no thread writes it.
+    /// Queues the last line of a process, even if the queue is full. Returns `false` if there is no writer thread.
     pub(crate) fn push_last(&self, line: &str) -> bool {
         let is_started = self.queue().is_started;
         if is_started {
@@ -66,7 +66,7 @@ impl Logs {
         is_started
     }
 
-    /// Waits until all lines are written, for a limited time.
+    /// Waits until all lines are written, with a timeout.
     pub(crate) fn flush(&self) {
         drop(self.changed.wait_timeout_while(self.queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
     }
@@ -90,8 +90,8 @@ impl Logs {
         self.changed.notify_all();
     }
 
-    /// Writes queued lines to `out` forever. After lines were lost, the next successful write is followed by a warning
-    /// with their number.
+    /// Writes queued lines to `out` forever. After lines are dropped, the next successful write is followed by a
+    /// warning with the count.
     fn write_to(&self, mut out: impl Write) {
         let mut ends_within_line = false;
         let mut queue = self.queue();
@@ -102,8 +102,8 @@ impl Logs {
             };
             drop(queue);
             let bytes = line.len();
-            // If the previous line was cut off, for example by a full disk, end it first, so that this line stays
-            // readable.
+            // If the previous line was truncated, for example by a full disk, terminate it first, so that this line
+            // stays readable.
             if ends_within_line {
                 line.insert(0, b'\n');
             }
@@ -167,7 +167,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// Flushes the log when the main function ends, also after a panic.
+/// Flushes the log when the main function exits, even after a panic.
 pub(crate) struct FlushAtEnd;
 
 impl Drop for FlushAtEnd {

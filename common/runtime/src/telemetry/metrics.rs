@@ -10,7 +10,7 @@ use crate::telemetry::process;
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
-/// The type of a metric in Prometheus.
+/// A Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
     Counter,
@@ -30,12 +30,12 @@ impl MetricKind {
 }
 
 /// The declaration of one metric: its name, type, labels and description. The methods that record values panic if they
-/// are used with another type or another number of labels.
+/// are used with the wrong type or number of labels.
 #[derive(Debug)]
 pub struct Metric {
     pub name: &'static str,
     pub kind: MetricKind,
-    /// The names of the labels.
+    /// The label names.
     pub labels: &'static [&'static str],
     pub help: &'static str,
     /// The key under which the metric is registered if it has no labels. It is kept because it caches the hash of the
@@ -76,7 +76,7 @@ impl Metric {
         Self::new(MetricKind::Histogram, name, labels, help)
     }
 
-    /// The unit, taken from the end of the name.
+    /// The unit, derived from the name's suffix.
     pub fn unit(&self) -> Option<&'static str> {
         let stem = self.name.strip_suffix("_total").unwrap_or(self.name);
         ["seconds", "bytes"].into_iter().find(|unit| stem.rsplit('_').next() == Some(*unit))
@@ -177,8 +177,8 @@ pub fn metrics_handle() -> &'static PrometheusHandle {
     })
 }
 
-/// Registers the metrics in `tables`, and those that all processes have. Call it at the start of a process, because
-/// values that are recorded earlier can be lost.
+/// Registers the metrics in `tables`, and those common to all processes. Call it at startup, because values recorded
+/// earlier can be lost.
 pub fn begin(tables: &[&[&'static Metric]]) {
     // This call installs the global recorder, with which the metrics are then registered.
     metrics_handle();

@@ -18,7 +18,7 @@ const MEGABYTE: u64 = 1_000_000;
 
 static STARTED: OnceLock<SystemTime> = OnceLock::new();
 
-/// Records the current time as the start of the process. Later calls change nothing.
+/// Records the current time as the process start time. Later calls are no-ops.
 pub(crate) fn record_start() {
     STARTED.get_or_init(SystemTime::now);
 }
@@ -36,7 +36,7 @@ pub(crate) fn render(out: &mut String) {
     line(out, &START_TIME, started.map(|since| since.as_secs_f64()));
 }
 
-/// Updates the metrics of the disk with the data directory.
+/// Updates the disk metrics for the data directory.
 pub fn note_disk(data: &Path) {
     if let Ok(disk) = rustix::fs::statvfs(data) {
         DATA_FREE.gauge().set((disk.f_bavail * disk.f_frsize) as f64);
@@ -60,7 +60,7 @@ pub fn require_room(directory: &Path, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
-/// Appends one metric with its description and type to `out`. A metric without a value is left out.
+/// Appends one metric with its description and type to `out`. A metric without a value is omitted.
 fn line(out: &mut String, metric: &Metric, value: Option<f64>) {
     let Some(value) = value else { return };
     let Metric { name, kind, help, .. } = metric;

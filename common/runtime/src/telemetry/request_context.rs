@@ -13,7 +13,7 @@ tokio::task_local! {
     static CURRENT: RequestContext;
 }
 
-/// Identifies a request in all processes that it reaches (`X-Request-Id`): the client's own id, or a new UUIDv7.
+/// Identifies a request across processes (`X-Request-Id`): the client's own id, or a new UUIDv7.
 #[derive(Debug, Clone)]
 pub struct RequestId(pub HeaderValue);
 
@@ -25,9 +25,9 @@ impl RequestId {
         Self(HeaderValue::from_str(text).expect("a UUID is ASCII"))
     }
 
-    /// Validates a request id that a client or another process has sent. Returns `None` if it is empty, longer than
-    /// `bytes_max`, or not valid ASCII for a header. The bytes are copied, because the original header would keep the
-    /// buffer of its connection in memory.
+    /// Validates a request id from a client or another process. Returns `None` if it is empty, longer than `bytes_max`,
+    /// or not valid ASCII for a header. The bytes are copied, because the original header would keep its connection's
+    /// buffer alive.
     pub(crate) fn from_sender(id: &[u8], bytes_max: usize) -> Option<Self> {
         if id.is_empty() || id.len() > bytes_max || !id.is_ascii() {
             return None;
@@ -68,7 +68,7 @@ impl<S: Sync> FromRequestParts<S> for RequestId {
     }
 }
 
-/// What a request passes on to the calls that it causes.
+/// The context that a request propagates to downstream calls.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
     pub id: RequestId,
@@ -98,7 +98,7 @@ impl RequestContext {
         Self { id: first.id.shared_with(others), trace: span.map(Span::point) }
     }
 
-    /// Makes `span` the parent of the spans that follow in this context. Without a span, the context stays as it is.
+    /// Makes `span` the parent of the spans that follow in this context. Without a span, the context is unchanged.
     #[must_use]
     pub fn within(self, span: Option<&Span>) -> Self {
         match span {

@@ -12,16 +12,16 @@ use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, requ
 
 /// The default of `--slow-request-ms`: requests that take at least this many milliseconds are logged.
 pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
-/// The limit for lines about slow and failed requests. An overloaded process must not spend its time on logging.
+/// The rate limit for lines about slow and failed requests. An overloaded process must not spend its time on logging.
 const LINES_PER_SECOND_MAX: u64 = 50;
-/// A longer path is cut off in the log. The client chooses the path, and must not decide how fast the log grows.
+/// A longer path is truncated in the log. The client chooses the path, and must not control how fast the log grows.
 const PATH_BYTES_MAX: usize = 300;
 /// Failures on these paths are not logged, because probes poll them constantly and an error is a normal response.
 const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
 
 static SLOW_MS: AtomicU64 = AtomicU64::new(SLOW_REQUEST_MS_DEFAULT);
 
-/// Sets the duration in milliseconds from which a request is logged as slow. With 0, no request counts as slow.
+/// Sets the slow request threshold in milliseconds. 0 disables it.
 pub(crate) fn set_slow_ms(millis: u64) {
     SLOW_MS.store(millis, Ordering::Relaxed);
 }
@@ -52,14 +52,14 @@ pub(crate) struct RequestSummary<'a> {
 }
 
 impl RequestSummary<'_> {
-    /// Whether a failure of this request stays out of the log. That holds for probes, and for reads by other processes
-    /// of the cluster, which retry them.
+    /// Whether a failure of this request stays out of the log. This applies to probes, and to reads by other cluster
+    /// processes, which retry them.
     fn may_fail_quietly(&self) -> bool {
         QUIET_PATHS.contains(&self.path) || (!self.is_public && self.method == "GET")
     }
 }
 
-/// Logs a request if it was slow or has failed with a server error, within the log rate limit.
+/// Logs a request if it was slow or failed with a server error, within the log rate limit.
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());

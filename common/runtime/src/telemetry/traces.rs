@@ -26,12 +26,12 @@ use tokio::runtime::Handle;
 
 use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
 
-/// The header that passes a trace on (W3C Trace Context).
+/// The header that propagates a trace (W3C Trace Context).
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The maximum number of links to other traces in the span of a combined call.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a process waits on exit until the last spans are sent.
+/// How long a process waits on exit for spans to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
@@ -41,9 +41,10 @@ static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 pub struct TracePoint(SpanContext);
 
 impl TracePoint {
-    /// Parses the `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if traces are off.
+    /// Parses the `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if
+    /// tracing is disabled.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
-        // The tracer is set only if traces are on.
+        // The tracer is set only if tracing is enabled.
         TRACER.get()?;
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
@@ -94,23 +95,22 @@ impl fmt::Debug for Span {
 }
 
 impl Span {
-    /// Starts a new trace for a request, and returns its first span. Returns `None` if traces are off or the request is
-    /// not in the sample.
+    /// Starts a new trace for a request, and returns its first span. Returns `None` if tracing is disabled or the
+    /// request is not sampled.
     pub(crate) fn begin(name: &'static str) -> Option<Self> {
-        // The tracer is set only if traces are on.
+        // The tracer is set only if tracing is enabled.
         TRACER.get()?;
         Self::start(builder(name, SpanKind::Server), &opentelemetry::Context::new())
     }
 
-    /// Starts the span that measures how this process handles an incoming request. `parent` is the position in the
-    /// trace that the caller has sent with the request, and the new span becomes its child. Returns `None` if traces
-    /// are off.
+    /// Starts the span for an incoming request, as a child of the `parent` sent by the caller. Returns `None` if
+    /// tracing is disabled.
     pub(crate) fn serve(name: &'static str, parent: &TracePoint) -> Option<Self> {
         Self::under(builder(name, SpanKind::Server), parent)
     }
 
     /// Starts a span for work that several requests share. The span belongs to the trace of the first of the `parents`,
-    /// and has links to the others. Returns `None` if there are no parents or traces are off.
+    /// and has links to the others. Returns `None` if there are no parents or tracing is disabled.
     pub fn part(name: &'static str, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
         Self::of_kind(name, SpanKind::Internal, parents)
     }
@@ -121,7 +121,7 @@ impl Span {
     }
 
     /// Starts a span as a child of the first of the `parents`, with links to at most `LINKS_MAX` of the others. Returns
-    /// `None` if there are no parents or traces are off.
+    /// `None` if there are no parents or tracing is disabled.
     fn of_kind(name: &'static str, kind: SpanKind, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
         TRACER.get()?;
         let mut parents = parents.into_iter();
@@ -130,8 +130,8 @@ impl Span {
         Self::under(builder(name, kind).with_links(links), &first)
     }
 
-    /// Records a step that has just ended after `duration`, as a span under `parent`. If the work went on in a span
-    /// that several requests share, `shared` adds a link to that span.
+    /// Records a step that just ended after `duration`, as a span under `parent`. If the work continued in a span that
+    /// several requests share, `shared` adds a link to that span.
     pub fn note(name: &'static str, parent: &TracePoint, duration: Duration, shared: Option<&TracePoint>) {
         let links = shared.map(|shared| Link::with_context(shared.0.clone())).into_iter().collect();
         let start = SystemTime::now() - duration;
@@ -144,7 +144,7 @@ impl Span {
         Self::start(span, &opentelemetry::Context::new().with_remote_span_context(parent.0.clone()))
     }
 
-    /// Starts `span` within the context `parent`. Returns `None` if traces are off, or the trace is not in the sample.
+    /// Starts `span` within the context `parent`. Returns `None` if tracing is disabled or the trace is not sampled.
     fn start(span: SpanBuilder, parent: &opentelemetry::Context) -> Option<Self> {
         let span = span.start_with_context(TRACER.get()?, parent);
         if span.span_context().is_sampled() { Some(Self(span)) } else { None }
@@ -170,22 +170,21 @@ fn builder(name: &'static str, kind: SpanKind) -> SpanBuilder {
     SpanBuilder::from_name(name).with_kind(kind)
 }
 
-/// The exporter that sends finished spans to the collector in batches. Call [`Self::stop`] before the process ends, or
+/// The exporter that sends finished spans to the collector in batches. Call [`Self::stop`] before the process exits, or
 /// the last batch is lost.
 #[derive(Debug)]
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. `ratio` is the share of
-    /// requests to select.
+    /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. `ratio` is the
+    /// fraction of requests to sample.
     pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, ratio: f64) -> Result<Self> {
         ensure!((0.0..=1.0).contains(&ratio), "--trace-ratio: expected a number from 0 to 1, got {ratio}");
         let client = client.timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
         let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
         let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
         let exporter = exporter.with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
-        let exporter =
-            exporter.with_context(|| format!("invalid address of the OpenTelemetry collector '{endpoint}'"))?;
+        let exporter = exporter.with_context(|| format!("invalid OpenTelemetry collector address '{endpoint}'"))?;
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(OnRuntime { exporter: Arc::new(exporter), runtime: Handle::current() })
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))

@@ -17,12 +17,12 @@ pub enum Topic {
     Disk,
     Certificate,
     Token,
-    /// A file was not loaded, or only in part.
+    /// A file was not loaded, or only partially.
     File,
     Clock,
     Stocks,
     Holds,
-    /// Two processes disagree about the history of the cluster.
+    /// Two processes disagree about the cluster's history.
     Cluster,
     /// Two machines have different tokens, CA certificates or settings.
     Disagreement,
@@ -36,7 +36,7 @@ impl Topic {
     }
 }
 
-/// Exports a 0 for each topic, because a series that is missing looks like a process that is not scraped.
+/// Exports a 0 for each topic, because a missing series looks like a process that is not scraped.
 pub(super) fn begin() {
     use Topic::{Backup, Certificate, Clock, Cluster, Disagreement, Disk, File, Holds, Stocks, Token};
     for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds, Cluster, Disagreement, Backup] {
@@ -46,13 +46,13 @@ pub(super) fn begin() {
 
 static CURRENT: Mutex<BTreeMap<(Topic, String), String>> = Mutex::new(BTreeMap::new());
 
-/// Raises or updates a warning, or ends it if `text` is `None`. `subject` tells apart several warnings of one topic,
-/// such as those about two files. An update is logged only if more than its numbers has changed.
+/// Raises or updates a warning, or clears it if `text` is `None`. `subject` distinguishes several warnings of one
+/// topic, such as those about two files. An update is logged only if more than its numbers has changed.
 pub fn set(topic: Topic, subject: &str, text: Option<String>) {
     let mut current = CURRENT.lock();
     let key = (topic, subject.to_owned());
-    // Compare the texts without their digits. Numbers such as the free space of a disk change all the time, and logging
-    // each change would fill the log.
+    // Compare the texts without their digits. Numbers such as free disk space change constantly, and logging each
+    // change would flood the log.
     let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
     match text {
         Some(text) => {

@@ -26,14 +26,14 @@ use crate::{
     order::Decision,
 };
 
-/// One entry stops ending holds when it has released this many lines, so that heartbeats and trades are not delayed.
+/// A sweep stops after releasing this many lines, so that heartbeats and trades are not delayed.
 /// All replicas must use the same number: changing it needs a new cluster version.
 const EXPIRED_LINES_MAX: usize = 512;
 
 /// The new lines of a hold, and the balances after each step that reserves or releases units.
 type ChangedHold = (Vec<PricedLine>, Vec<Balances>);
 
-/// Decides the lines of one request on copies of the balances, so that nothing changes unless all of them pass.
+/// Evaluates a request's lines against copies of the balances, so that nothing changes unless all of them pass.
 struct Draft<'a> {
     account: Option<&'a AccountId>,
     /// The balances after each accepted step.
@@ -41,8 +41,8 @@ struct Draft<'a> {
     /// For each stock, the index in `steps` of its newest balances. The next line of that stock starts from there. If
     /// each line started from the stored balances, two lines could take the same units.
     last_steps: BTreeMap<StockName, usize>,
-    /// The rejected lines, by their index. The draft goes on after a rejection, so that the client learns of all
-    /// failing lines at once. A rejected line has no effect on later lines.
+    /// The rejected lines, by index. The draft continues after a rejection, so that the client sees all failing lines
+    /// at once. A rejected line has no effect on later lines.
     rejected: Vec<(usize, Rejection)>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Draft<'a> {
         Self { account, steps: Vec::new(), last_steps: BTreeMap::new(), rejected: Vec::new() }
     }
 
-    /// Tries the line at `index`: calls `decide` with the balances of the stock `name` as earlier lines have left them.
+    /// Tries the line at `index`: calls `decide` with the balances of the stock `name` as earlier lines left them.
     /// Returns the new balances, or records the rejection and returns `None`.
     fn step<S: Store>(
         &mut self,
@@ -82,8 +82,8 @@ impl<'a> Draft<'a> {
 }
 
 impl<S: Store> Applier<'_, S> {
-    /// Executes a new basket: makes an order for each line, or reserves the units if the request is a hold. If any line
-    /// is rejected, no stock changes.
+    /// Executes a new basket: creates an order for each line, or reserves the units if the request is a hold. If any
+    /// line is rejected, no stock changes.
     pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure<S::Error>> {
         let expires = request.hold_seconds.map(|seconds| self.deadline(seconds));
         if expires.is_some() && !self.state.holds.has_room_for(key.scope()) {
@@ -127,8 +127,8 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Basket(Box::new(basket)))
     }
 
-    /// Stores the number of lines of an unusually large basket in its own row. A later request can then learn the size
-    /// of the basket without reading it.
+    /// Stores the line count of an unusually large basket in a separate row, so that later requests can check its size
+    /// without reading it.
     fn put_line_count(&mut self, basket: &Basket) {
         let lines = u16::try_from(basket.lines.len()).expect("at most BASKET_LINES_MAX");
         if lines > BASKET_LINES_USUAL {
@@ -141,8 +141,8 @@ impl<S: Store> Applier<'_, S> {
         self.time.plus(Duration::from_secs(hold_seconds.into()))
     }
 
-    /// Stores the balances that each line of the basket leaves. If the basket is confirmed, this also makes one order
-    /// for each line, and sets `first_order`.
+    /// Stores the balances after each basket line. If the basket is confirmed, this also creates one order per line and
+    /// sets `first_order`.
     fn put_lines(&mut self, basket: &mut Basket, steps: Vec<Balances>) {
         for (after, &PricedLine { side, quantity, price, .. }) in steps.into_iter().zip(&basket.lines) {
             self.put_balances(after, basket.account.as_ref());
@@ -165,7 +165,7 @@ impl<S: Store> Applier<'_, S> {
         self.state.holds.insert(hold);
     }
 
-    /// Adds an event about a hold to the feed. `key` is that of the request, or `None` if the hold has expired.
+    /// Adds a hold event to the feed. `key` is the request's key, or `None` if the hold expired.
     fn put_hold_event(
         &mut self,
         kind: EventType,
@@ -186,8 +186,8 @@ impl<S: Store> Applier<'_, S> {
         key: &IdempotencyKey,
         request: &BasketRequest,
     ) -> Result<Decision, Failure<S::Error>> {
-        // The work of one log entry is bounded, and reading a large basket is part of that work. So check first that
-        // the request has declared enough lines.
+        // The work per log entry is bounded, and reading a large basket is part of that work. So check first that the
+        // request declared enough lines.
         if let Some(lines) =
             self.row(&rows::numbered(LINE_COUNT, request.id))?.filter(|lines| *lines > request.lines_max())
         {
@@ -196,14 +196,14 @@ impl<S: Store> Applier<'_, S> {
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
         check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
         // A hold past its deadline is ended here, even if no periodic sweep has reached it yet. The request is then
-        // rejected below, and this is the only rejection that changes something. If the hold stayed open, a leader with
-        // a slower clock could confirm it after its client was told that it has expired.
+        // rejected below, and this is the only rejection with a side effect. If the hold stayed open, a leader with a
+        // slower clock could confirm it after its client was told that it had expired.
         if self.state.holds.is_expired(basket.id, self.time) {
             self.release(None, &mut basket, BasketState::Expired)?;
         }
         match (basket.state, &request.action) {
-            // The client has named a total, and the basket has another. This is rejected even if the basket is
-            // confirmed already: a success must mean that the customer has got what they paid for.
+            // The client's total does not match the basket's. Reject even if the basket is already confirmed: success
+            // must mean that the customer got what they paid for.
             (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total: Some(paid) })
                 if *paid != basket.total() =>
             {
@@ -222,8 +222,8 @@ impl<S: Store> Applier<'_, S> {
             (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
                 return self.return_basket(key, &basket, lines.as_deref(), *restock);
             }
-            // The basket is in the requested state already, so the request succeeds and changes nothing. An example is
-            // a payment notification that arrives twice, with different keys.
+            // The basket is already in the requested state, so the request is a successful no-op. For example, a
+            // payment webhook may arrive twice with different keys.
             (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
             }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
@@ -234,7 +234,7 @@ impl<S: Store> Applier<'_, S> {
         Ok(Decision::Basket(Box::new(basket)))
     }
 
-    /// Ends holds that have expired at `now`. It stops once it has released [`EXPIRED_LINES_MAX`] lines, and leaves the
+    /// Ends holds that have expired at `now`. It stops after releasing [`EXPIRED_LINES_MAX`] lines and leaves the
     /// remaining holds to a later log entry.
     pub(super) fn sweep(&mut self, now: Timestamp) -> Result<(), S::Error> {
         let mut lines = 0;
@@ -249,8 +249,7 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
-    /// Turns a hold into orders. This is rejected only if a manager has lowered a stock so far that held units are
-    /// missing.
+    /// Converts a hold to orders. Rejected only if a manager lowered a stock so far that held units are missing.
     fn confirm(&mut self, key: &IdempotencyKey, basket: &mut Basket) -> Result<(), Failure<S::Error>> {
         let mut draft = Draft::new(basket.account.as_ref());
         for (index, line) in basket.lines.iter().enumerate() {
@@ -263,7 +262,7 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
-    /// Ends a hold without orders, and makes its units available again. `state` is `Cancelled` or `Expired`. No rule
+    /// Ends a hold without orders and releases its units. `state` is `Cancelled` or `Expired`. No rule
     /// can reject this, so only the store can fail.
     fn release(
         &mut self,
@@ -303,7 +302,7 @@ impl<S: Store> Applier<'_, S> {
         self.put_row(rows::numbered(BASKET, basket.id), basket);
     }
 
-    /// Gives an open hold the `wanted` lines, a new deadline, or both. If a line is rejected, the hold stays as it is.
+    /// Gives an open hold the `wanted` lines, a new deadline, or both. If a line is rejected, the hold is unchanged.
     fn change(
         &mut self,
         key: &IdempotencyKey,
@@ -325,21 +324,21 @@ impl<S: Store> Applier<'_, S> {
             self.put_hold(basket);
         }
         let mut changes = UnitChange::of_hold(&before, &basket.lines);
-        // Events stay forever, so this one lists only the stocks whose held units have changed.
+        // Events are kept forever, so this one lists only the stocks whose held units changed.
         changes.retain(|change| change.held != 0);
         self.put_hold_event(EventType::HoldChanged, Some(key), basket, changes);
         self.put_row(rows::numbered(BASKET, basket.id), basket);
         Ok(())
     }
 
-    /// Works out how a hold changes to the `wanted` lines, without storing anything. Returns the new lines, and the
+    /// Computes how a hold changes to the `wanted` lines, without storing anything. Returns the new lines, and the
     /// balances after each step that reserves or releases units.
     ///
-    /// Only additional units are checked against the rules of their stock; units that the hold has already stay
-    /// reserved. A wanted line becomes several lines if its units have different prices.
+    /// Only additional units are checked against their stock's rules; units already held stay reserved. A wanted line
+    /// becomes several lines if its units have different prices.
     fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<ChangedHold, Failure<S::Error>> {
-        // `unused` counts the units of each old line that no new line takes over. `kept` has the units that each new
-        // line takes over.
+        // `unused` counts the units of each old line that are not carried over. `kept` holds the units carried over to
+        // each new line.
         let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
         let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
         let quantity_of = |units| Quantity::new(units).expect("a part of a line");
@@ -359,7 +358,7 @@ impl<S: Store> Applier<'_, S> {
                 parts
                     .extend(after.map(|after| Part { units: missing, price: line.price.unwrap_or(after.stock.price) }));
             }
-            // Neighbouring parts with the same price become one line.
+            // Merge adjacent parts with the same price into one line.
             for same in parts.chunk_by(|one, other| one.price == other.price) {
                 let quantity = quantity_of(same.iter().map(|part| part.units).sum());
                 lines.push(PricedLine {
@@ -371,7 +370,7 @@ impl<S: Store> Applier<'_, S> {
                 });
             }
         }
-        // Release the units that no new line has taken over. That cannot be rejected, so the line index 0 is unused.
+        // Release the units that were not carried over. This cannot be rejected, so the line index 0 is unused.
         for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
             draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, quantity_of(units))))?;
         }
@@ -379,8 +378,7 @@ impl<S: Store> Applier<'_, S> {
         if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
     }
 
-    /// How many units of the order `number` have been returned so far. Orders never change, so this sum has its own
-    /// row.
+    /// The units of order `number` returned so far. Orders are immutable, so this sum has a separate row.
     fn returned(&self, number: u64) -> Result<u64, S::Error> {
         Ok(self.row(&rows::numbered(RETURNED, number))?.unwrap_or(0))
     }
@@ -429,7 +427,7 @@ impl<S: Store> Applier<'_, S> {
                         Ok(after)
                     })?;
                 }
-                // The client has asked for whatever is left, so a line with nothing to return is skipped.
+                // The client asked for whatever is left, so a line with nothing to return is skipped.
                 Err(_) if lines.is_none() => {}
                 Err(rejection) => draft.rejected.push((index, rejection)),
             }
@@ -468,9 +466,9 @@ impl<S: Store> Applier<'_, S> {
 
 /// Decides a request about a basket while the disks are too full for ordinary log entries.
 ///
-/// Returns `None` if the request would end an open hold. Such a request still gets a log entry, from space that is
-/// reserved for this purpose. A repeated confirmation or cancellation gets the basket. All other requests get
-/// [`Decision::NoSpace`], because their retries could use up the reserved space.
+/// Returns `None` if the request would end an open hold. Such a request still gets a log entry, from reserved space. A
+/// repeated confirmation or cancellation gets the basket. All other requests get [`Decision::NoSpace`], because their
+/// retries could exhaust the reserved space.
 pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket: Option<Basket>) -> Option<Decision> {
     let is_own = |basket: &Basket| {
         check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)
@@ -501,8 +499,8 @@ struct Part {
     price: Cents,
 }
 
-/// When a hold changes, this assigns the units that it has already to its new lines. `unused` has the number of
-/// unassigned units of each `held` line, and is reduced here. Returns the units that each `wanted` line gets.
+/// Assigns a changed hold's existing units to its new lines. `unused` has the number of unassigned units of each `held`
+/// line, and is decremented in place. Returns the units that each `wanted` line gets.
 ///
 /// A wanted line without its own price keeps the price at which the units were reserved. But if a manager had set that
 /// price, the units cost the `current_price` of their stock. Otherwise a paid line could inherit the 0.00 of a gift.
@@ -512,7 +510,7 @@ fn keep_units(
     wanted: &[Line],
     current_price: impl Fn(&StockName) -> Cents,
 ) -> Vec<Vec<Part>> {
-    // The indexes of each stock's held lines, earliest first: all of them, and those whose price no manager has set.
+    // The indexes of each stock's held lines, earliest first: all of them, and those without a price override.
     let mut all = BTreeMap::<StockName, VecDeque<usize>>::new();
     let mut at_reserved_prices = all.clone();
     for (index, line) in held.iter().enumerate() {
@@ -554,7 +552,7 @@ fn keep_units(
 }
 
 /// Decides how many units of the order `bought` to return: the `wanted` quantity, or else all that are left. `returned`
-/// units have been returned before. Rejects a sell, and a quantity above what is left.
+/// units were already returned. Rejects a sell, and a quantity above what is left.
 fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
     if bought.side != Side::Buy {
         return Err(Rejection::NotABuy);
@@ -579,7 +577,7 @@ fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
 /// Checks that the sender of a request may change a basket or an order. `key` is the key of the request, and `owner`
 /// has the key and the account of the basket or order.
 ///
-/// A token that is bound to another account gets `not_found`, so that it cannot learn what exists.
+/// A token bound to another account gets `not_found`, so that it cannot discover what exists.
 fn check_owner(
     actor: &Actor,
     key: &IdempotencyKey,

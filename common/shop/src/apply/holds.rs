@@ -14,26 +14,26 @@ use crate::{
     limits::HOLDS_MAX,
 };
 
-/// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
+/// How far log time may go backwards without expiring holds, for example after a leader change.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// What a replica keeps in memory about an open hold, to find it and to end it in time.
+/// The in-memory record of an open hold, used for lookups and expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     /// The basket id.
     pub id: u64,
-    /// When the hold was made, or when its deadline was last changed.
+    /// When the hold was created, or when its deadline was last changed.
     pub made: Timestamp,
     pub expires: Timestamp,
     pub account: Option<AccountId>,
-    /// The name of the token that made the hold, or `None` if the request had no token.
+    /// The name of the token that created the hold, or `None` if the request had no token.
     pub token: Option<String>,
 }
 
 impl Hold {
-    /// Whether the hold must end at `now`: its deadline has passed, or it was made implausibly far in the future.
+    /// Whether the hold must end at `now`: its deadline has passed, or it was created implausibly far in the future.
     fn is_expired(&self, now: Timestamp) -> bool {
-        // A hold that was made in the future shows that a clock was wrong, then or now. Waiting for its deadline could
+        // A hold created in the future means that a clock was wrong, then or now. Waiting for its deadline could
         // block its units for a year, so it counts as expired. Ending a hold early is always safe.
         now >= self.expires || self.made > now.plus(CLOCK_SKEW_MAX)
     }
@@ -57,15 +57,15 @@ impl Holds {
         self.by_id.len()
     }
 
-    /// Whether a client with this token may open another hold. The cluster has room for [`HOLDS_MAX`], and one token
-    /// gets at most seven eighths of the room that the other tokens have left (ADR 0015).
+    /// Whether a client with this token may open another hold. The cluster allows [`HOLDS_MAX`], and one token gets at
+    /// most seven eighths of the capacity left by other tokens (ADR 0015).
     pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
         let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
-        // With less than seven times the free room, the token has less than 7/8 of its own and the free room together.
+        // A token with fewer than seven holds per free slot has less than 7/8 of its own and the free slots combined.
         own < 7 * HOLDS_MAX.saturating_sub(self.count())
     }
 
-    /// Opens a hold. Only apply and the loading of a stored state may call this.
+    /// Opens a hold. Only apply and state loading may call this.
     pub fn insert(&mut self, hold: Hold) {
         if let Some(token) = &hold.token {
             self.by_token.entry(token.clone()).or_default().insert(hold.id);
@@ -90,15 +90,15 @@ impl Holds {
         }
     }
 
-    /// Whether this hold is still open although it has expired.
+    /// Whether this hold has expired but is still open.
     pub(super) fn is_expired(&self, id: u64, now: Timestamp) -> bool {
         self.by_id.get(&id).is_some_and(|hold| hold.is_expired(now))
     }
 
     /// The id of an open hold that has expired, if there is one.
     pub fn next_expired(&self, now: Timestamp) -> Option<u64> {
-        // Two holds are enough to check: the one with the earliest deadline, and the one with the latest start, because
-        // a hold that was made too far in the future also counts as expired.
+        // Checking two holds is enough: the one with the earliest deadline, and the one with the latest start, because
+        // a hold created too far in the future also counts as expired.
         let candidates = self.by_deadline.first().into_iter().chain(self.by_start.last());
         candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
     }

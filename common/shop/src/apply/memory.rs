@@ -12,7 +12,7 @@ use crate::{
     values::StoredKey,
 };
 
-/// The whole state of a shop. The [introduction of this crate](crate) shows how to use it.
+/// The complete state of a shop. See the [crate documentation](crate) for usage.
 #[derive(Debug, Default)]
 pub struct MemoryShop {
     pub state: AppliedState,
@@ -22,7 +22,7 @@ pub struct MemoryShop {
 }
 
 impl MemoryShop {
-    /// Applies a command as the next log entry. Returns one decision for each of its operations.
+    /// Applies a command as the next log entry. Returns one decision per operation.
     pub fn apply(&mut self, command: &Command) -> Result<Vec<Decision>, Corrupt> {
         self.applied += 1;
         let mut applier = Applier::new(&mut self.state, &self.store);
@@ -40,7 +40,7 @@ impl MemoryShop {
     }
 }
 
-/// The records that earlier commands have written.
+/// The records written by earlier commands.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     orders: HashMap<u64, Vec<u8>>,
@@ -64,7 +64,7 @@ impl Store for MemoryStore {
     }
 }
 
-/// Decodes a record that a lookup has found. Returns `None` if the lookup has found nothing.
+/// Decodes the result of a lookup. Returns `None` if no record was found.
 fn decoded<T: DeserializeOwned>(record: Option<&Vec<u8>>) -> Result<Option<T>, Corrupt> {
     let value = record.map(|record| codec::decode(record)).transpose();
     value.map_err(|error: DecodeError| Corrupt(error.to_string()))

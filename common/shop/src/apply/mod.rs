@@ -10,12 +10,12 @@
 //! Data that grows without bound is behind the [`Store`] trait: orders, outcomes, and the [`rows`] with baskets,
 //! positions and events. A replica implements the trait with RocksDB, and [`memory`] does so with hash maps.
 //!
-//! An [`Applier`] executes one or more entries. It changes the state in memory directly, but never writes to the store.
-//! It collects [`Changes`], which the caller then writes atomically. The applier's own reads look at these changes
+//! An [`Applier`] executes one or more entries. It mutates the in-memory state directly, but never writes to the store.
+//! It collects [`Changes`], which the caller then writes atomically. The applier's own reads check these changes
 //! first, so an operation sees all operations before it.
 //!
 //! This file has the keys, trades and stock changes. `baskets.rs` has baskets and returns, and [`holds`] tracks the
-//! deadlines of holds. Whether units may move at all is decided in [`crate::inventory`].
+//! hold deadlines. Whether units may move at all is decided in [`crate::inventory`].
 //!
 //! # Invariants
 //!
@@ -24,7 +24,7 @@
 //! - A key has one outcome forever. Rejections are stored too.
 //! - Nothing is rolled back, so an operation finishes all its checks before its first change.
 //! - Order numbers and event numbers have no gaps, and each order extends the digest over all orders.
-//! - Each change to a stock raises its version by one, and is reported in [`AppliedEntry::changed`] for the catalog.
+//! - Each change to a stock increments its version and is reported in [`AppliedEntry::changed`] for the catalog.
 //!
 //! # An example
 //!
@@ -98,26 +98,26 @@ impl<E: StoreError> From<E> for Failure<E> {
 
 /// Why a [`Store`] cannot be read.
 pub trait StoreError: fmt::Debug {
-    /// The error for records that contradict each other.
+    /// The error for inconsistent records.
     fn corrupt(message: String) -> Self;
 }
 
-/// Finds what earlier entries have stored. Everything else that apply needs is in [`AppliedState`].
+/// Reads the records stored by earlier entries. Everything else that apply needs is in [`AppliedState`].
 pub trait Store {
     type Error: StoreError;
 
-    /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
-    /// together faster than one by one.
+    /// The stored outcome of each key, in the same order. Called once per command, because a batched lookup is faster
+    /// than individual ones.
     fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Self::Error>;
 
     /// The order with this number, if it exists.
     fn order(&self, number: u64) -> Result<Option<Order>, Self::Error>;
 
-    /// Reads and decodes the record under `key`, which a function of [`rows`] has built.
+    /// Reads and decodes the record under `key`, which must come from [`rows`].
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Self::Error>;
 }
 
-/// The number of all orders and the hash over them. Replicas compare these to verify that they have the same orders.
+/// The order count and digest. Replicas compare these to verify that they have the same orders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
     /// The number of orders, which is also the number of the last one.
@@ -126,20 +126,20 @@ pub struct Totals {
     pub digest: Digest,
 }
 
-/// The highest timestamp that any event has had. Event times can step back when the leader changes, and the search for
-/// events by time must know where they do.
+/// The high-water mark of event timestamps. Timestamps can go backwards after a leader change, and searches by time
+/// must know where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TimePeak {
     millis: u64,
-    /// The number of the event that has this time. Of several in a row, it is the last.
+    /// The number of the event with this timestamp; the last one if consecutive events share it.
     event: u64,
 }
 
-/// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
+/// The in-memory part of the replicated state. Orders, outcomes, baskets and positions are in the store.
 #[derive(Clone, Default)]
 pub struct AppliedState {
     pub stocks: NameMap<Stock>,
-    /// The checksum of `stocks`, with which the leader verifies the catalog's copy.
+    /// The checksum of `stocks`, which the leader uses to verify the catalog's copy.
     pub checksum: StocksChecksum,
     pub totals: Totals,
     pub holds: Holds,
@@ -165,7 +165,7 @@ impl fmt::Debug for AppliedState {
     }
 }
 
-/// The records that applied entries have produced. The store must write all of them atomically.
+/// The records produced by applied entries. The store must write all of them atomically.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// New orders, with consecutive numbers.
@@ -184,7 +184,7 @@ pub struct Changes {
 #[derive(Debug)]
 pub struct NewOrder {
     pub number: u64,
-    /// The index of the log entry that made the order.
+    /// The index of the log entry that created the order.
     pub log_index: u64,
     /// The encoded [`Order`].
     pub record: Vec<u8>,
@@ -195,33 +195,32 @@ pub struct NewOrder {
 pub struct AppliedEntry {
     /// One decision for each operation, for the proposer.
     pub decisions: Vec<Decision>,
-    /// One change for each stock that the entry has changed, in name order, for the catalog.
+    /// One change per stock that the entry modified, in name order, for the catalog.
     pub changed: Vec<StockChange>,
 }
 
-/// Applies entries to the state in memory and collects the changes for the store.
+/// Applies entries to the in-memory state and collects the changes for the store.
 pub struct Applier<'a, S> {
     state: &'a mut AppliedState,
     stored: &'a S,
     pub changes: Changes,
     /// The log index of the current entry.
     index: u64,
-    /// The time that the leader has written into the current entry. It is used in place of a clock.
+    /// The leader's timestamp in the current entry, used instead of a clock.
     time: Timestamp,
-    /// The old values of the stocks that the current log entry has changed so far: each name maps to the stock as it
-    /// was before this entry, or to `None` if this entry has listed it for the first time. The new values are in
-    /// `state`.
+    /// The previous values of the stocks changed by the current log entry, or `None` for a stock that it listed for the
+    /// first time. The new values are in `state`.
     changed: HashMap<StockName, Option<Stock>, RandomState>,
 }
 
 impl<'a, S: Store> Applier<'a, S> {
-    /// Creates an applier that changes `state`, and reads earlier records from `stored`.
+    /// Creates an applier that mutates `state` and reads earlier records from `stored`.
     pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
         let time = Timestamp::from_millis(0);
         Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::default() }
     }
 
-    /// The state after the entries that have been applied so far.
+    /// The state after the entries applied so far.
     pub fn state(&self) -> &AppliedState {
         self.state
     }
@@ -229,15 +228,15 @@ impl<'a, S: Store> Applier<'a, S> {
     /// Applies the command of the entry at `index`.
     ///
     /// # Errors
-    /// If the store fails. The state in memory is then incomplete and must not be used.
+    /// If the store fails. The in-memory state is then incomplete and must not be used.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, S::Error> {
         self.index = index;
         self.time = command.time;
         let previous_event = self.state.progress().events;
-        // An entry that was proposed while the cluster version was being raised still names the old version. Take the
-        // maximum, so that such an entry does not lower the version again.
+        // An entry proposed while the cluster version was being raised still carries the old version. Take the maximum,
+        // so that such an entry does not lower the version again.
         self.state.version = self.state.version.max(command.version);
-        // A command without operations is a sweep, which ends expired holds. Sweeps have log entries of their own, so
+        // A command without operations is a sweep, which ends expired holds. Sweeps get separate log entries, so
         // that no trade has to wait for more than one of them.
         if command.operations.is_empty() {
             self.sweep(command.time)?;
@@ -253,7 +252,7 @@ impl<'a, S: Store> Applier<'a, S> {
         for ((operation, key), stored) in command.operations.iter().zip(keys.iter().zip(hashes)).zip(stored) {
             decisions.push(self.decide_once(operation, key, stored)?);
         }
-        // Report each changed stock once, however many operations have changed it, and update the checksum.
+        // Report each changed stock once, however many operations changed it, and update the checksum.
         let mut changed = Vec::with_capacity(self.changed.len());
         for (name, before) in sorted(&self.changed) {
             let stock = self.state.stocks[name];
@@ -266,16 +265,16 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(AppliedEntry { decisions, changed })
     }
 
-    /// Tracks where event times step back, for example because a new leader's clock is a little behind. The last event
-    /// before such a step gets a row, which the replica's search for events by time needs. `previous_event` is the
-    /// number of the last event before the current entry.
+    /// Tracks where event timestamps go backwards, for example because a new leader's clock is slightly behind. The
+    /// last event before such a step gets a row, which the replica needs to search events by time. `previous_event` is
+    /// the number of the last event before the current entry.
     fn note_time(&mut self, previous_event: u64) {
         let now = TimePeak { millis: self.time.millis(), event: self.state.progress().events };
         if now.event == previous_event {
             return;
         }
         let peak = self.state.time_peak;
-        // True if the event before this entry has the highest time so far, so that times were not stepping back.
+        // True if the event before this entry has the highest timestamp so far, so time was not going backwards.
         let was_rising = peak.event == previous_event;
         if now.millis > peak.millis || (now.millis == peak.millis && was_rising) {
             self.state.time_peak = now;
@@ -294,12 +293,12 @@ impl<'a, S: Store> Applier<'a, S> {
         (key, hash): (&IdempotencyKey, StoredKey),
         stored: Option<StoredOutcome>,
     ) -> Result<Decision, S::Error> {
-        // Look first at the outcomes that are not written yet, such as those of earlier operations in this entry.
+        // Check pending outcomes first, such as those of earlier operations in this entry.
         let known = self.changes.outcomes.get(&hash).cloned().or(stored);
         match known {
             Some(known) => Ok(known.repeated_by(operation)),
             // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
-            // told that it has failed.
+            // told that it failed.
             None => {
                 let decision = match self.execute(key, operation) {
                     Ok(decision) => decision,
@@ -331,7 +330,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Checks a trade against the rules of its stock. If it passes, this moves the units and stores the order.
+    /// Checks a trade against its stock's rules. If it passes, this moves the units and stores the order.
     fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Failure<S::Error>> {
         let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
         let after = before.trade(trade)?;
@@ -342,11 +341,11 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(self.put_order(&Order { log_index: self.index, other_events: self.state.other_events, ..order }))
     }
 
-    /// Lists, changes or removes a stock, and adds the event for that to the feed.
+    /// Lists, changes or removes a stock, and adds an event to the feed.
     fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before, self.state.stocks.len(), listing)?;
-        // The event records the difference: how many units this change has added (or removed, if negative).
+        // The event records the delta: the units added (or removed, if negative).
         let on_hand = stock.on_hand.cast_signed() - before.map_or(0, |stock| stock.on_hand).cast_signed();
         self.put_stock(stock);
         let event = self.next_event(
@@ -358,8 +357,8 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version, shortfall: stock.shortfall() }))
     }
 
-    /// Builds the next event of the feed, without storing it. The caller fills in the optional fields. `key` is the key
-    /// of the request that caused the event, if there was one.
+    /// Builds the next feed event without storing it. The caller fills in the optional fields. `key` is the key of the
+    /// request that caused the event, if any.
     fn next_event(&self, kind: EventType, key: Option<&IdempotencyKey>, changes: Vec<UnitChange>) -> OtherEvent {
         let Progress { events, orders } = self.state.progress();
         OtherEvent {
@@ -376,7 +375,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Appends an event that is not an order to the feed.
+    /// Appends a non-order event to the feed.
     fn put_event(&mut self, event: &OtherEvent) {
         self.state.other_events += 1;
         assert_eq!(event.progress, self.state.progress(), "event numbers have no gaps");
@@ -394,7 +393,7 @@ impl<'a, S: Store> Applier<'a, S> {
         Ok(Some(Balances { stock, position }))
     }
 
-    /// Stores a stock and the account's position in it. A position that is all zero is deleted.
+    /// Stores a stock and the account's position in it. An all-zero position is deleted.
     fn put_balances(&mut self, Balances { stock, position }: Balances, account: Option<&AccountId>) {
         self.put_stock(stock);
         if let (Some(account), Some(position)) = (account, position) {
@@ -403,7 +402,7 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Reads a row like [`Store::row`], but looks first at the changes that are not written yet.
+    /// Like [`Store::row`], but checks pending writes first.
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, S::Error> {
         match self.changes.rows.get(key) {
             Some(record) => Ok(record.as_ref().map(|record| codec::decode(record).expect("it was encoded here"))),
@@ -411,12 +410,12 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Encodes `value`, and queues it to be written under `key`. Later reads of this applier see it at once.
+    /// Encodes `value` and buffers it under `key`. Later reads through this applier see it immediately.
     fn put_row(&mut self, key: Vec<u8>, value: &impl Serialize) {
         self.changes.rows.insert(key, Some(codec::encode(value)));
     }
 
-    /// Reads an order like [`Store::order`], but looks first at the orders that are not written yet.
+    /// Like [`Store::order`], but checks pending orders first.
     fn order(&self, number: u64) -> Result<Option<Order>, S::Error> {
         match self.changes.orders.binary_search_by_key(&number, |order| order.number) {
             Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].record).expect("it was encoded here"))),
@@ -424,8 +423,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// Builds the order with the next number for a basket line or a return, without storing it. `stock` is the state
-    /// after this order. The caller fills in the account, the reference and the other fields of the request.
+    /// Builds the next order for a basket line or a return, without storing it. `stock` is the state after this order.
+    /// The caller fills in the account, the reference and the other request fields.
     fn next_order(&self, key: &IdempotencyKey, stock: &Stock, side: Side, quantity: Quantity) -> Order {
         Order {
             number: self.state.totals.orders + 1,
@@ -454,7 +453,7 @@ impl<'a, S: Store> Applier<'a, S> {
         let previous_version = current.as_ref().map_or(0, |current| current.version);
         assert_eq!(stock.version, previous_version + 1, "each change raises the version by one");
         assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
-        // At a stock's first change in this entry, remember its old value. The catalog and the checksum need it.
+        // On a stock's first change in this entry, save its old value. The catalog and the checksum need it.
         self.changed.entry(stock.name).or_insert_with(|| current.as_deref().copied());
         match current {
             Some(current) => *current = stock,
@@ -478,7 +477,7 @@ impl<'a, S: Store> Applier<'a, S> {
     }
 }
 
-/// The entries of a map in the order of their keys, which is the same on every replica, and the fastest for RocksDB.
+/// A map's entries in key order, which is deterministic across replicas and fastest for RocksDB.
 pub fn sorted<K: Ord, V, S>(map: &HashMap<K, V, S>) -> impl Iterator<Item = (&K, &V)> {
     let mut entries: Vec<_> = map.iter().collect();
     entries.sort_unstable_by_key(|(key, _)| *key);

@@ -11,7 +11,7 @@ const EXACT_BELOW: f64 = 1e13;
 /// Returns the next value as JSON text. Unlike a [`RawValue`], this also works inside a tagged enum or a flattened struct.
 ///
 /// # Errors
-/// In those places, serde has already made floats of all numbers. One that may have been rounded is an error.
+/// In those places, serde has already converted all numbers to floats. One that may have been rounded is an error.
 pub fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     // With this name, serde_json passes the text, as it does for a `RawValue`. The name is private to serde_json; if it
     // changes, a test of `Total` fails. A `Value` has floats only, so its text may be rounded already.

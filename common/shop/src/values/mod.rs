@@ -1,7 +1,7 @@
 //! The small values that operations are made of: names, keys, prices, quantities and times.
 //!
 //! Each type checks its input when it is created or deserialized, so the rest of the code does not check it again. For
-//! example, every [`Quantity`] is at least 1, and a request with `"quantity": 0` fails while it is parsed.
+//! example, every [`Quantity`] is at least 1, and a request with `"quantity": 0` fails to parse.
 //!
 //! Some types have two forms: a readable one in JSON, and a compact one in records. A price is `15.99` in JSON, and
 //! 1599 [`Cents`] in a record. [`IdempotencyKey`] has the most rules, because all spellings of a key must name the same
@@ -42,7 +42,7 @@ use crate::limits::{KEY_BYTES_MAX, PRICE_CENTS_MAX, REFERENCE_CHARS_MAX, TOKEN_N
 /// Separates the token's name from the client's key. Clients cannot send it, because keys are printable ASCII.
 const SCOPE_END: char = '\u{1f}';
 /// The prefix of the placeholder that a client sees in place of another client's key. The order's number follows it. A
-/// hash of the key would not do, because it would let clients test guesses.
+/// hash of the key would let clients test guesses.
 const HIDDEN: &str = "hidden:";
 
 /// The error for a value that fails validation. Its message says which values are valid.
@@ -82,7 +82,7 @@ impl IdempotencyKey {
         is_printable && (1..=KEY_BYTES_MAX).contains(&text.len())
     }
 
-    /// Parses a key from a stored record or an internal message. Unlike a client's key, it may begin with a token's
+    /// Parses a key from a stored record or an internal message. Unlike a client's key, it may start with a token's
     /// name.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         match text.split_once(SCOPE_END) {
@@ -97,10 +97,10 @@ impl IdempotencyKey {
         &self.0
     }
 
-    /// The key without the spaces and quotes around it, unless it consists of nothing else.
+    /// The key without surrounding spaces and quotes, unless it consists of nothing else.
     ///
     /// HTTP removes spaces around a header, and the draft standard for `Idempotency-Key` puts the key in quotes, but JSON
-    /// and paths do neither. All these spellings must name the same trade.
+    /// and paths do neither. All these spellings must identify the same trade.
     #[must_use]
     #[doc(hidden)]
     pub fn normalized(&self) -> Self {
@@ -110,19 +110,18 @@ impl IdempotencyKey {
             return self.clone();
         }
         let mut key = sent.trim().to_owned();
-        // Remove all layers of quotes. An order shows the normalized key, and that must not change when it is sent
-        // again.
+        // Remove all layers of quotes. An order shows the normalized key, and that must not change when it is resent.
         while let Some(inner) = unquote(&key).filter(|inner| !inner.trim().is_empty()) {
             inner.trim().clone_into(&mut key);
         }
         if key.is_empty() { self.clone() } else { Self(format!("{scope}{key}").into()) }
     }
 
-    /// Parses the value of a header. Quotes and escapes do not count towards the length of the key.
+    /// Parses a header value. Quotes and escapes do not count towards the key length.
     ///
     /// # Errors
-    /// Also for what libraries and proxies make of a key: one with parameters (`"k";v=1`, RFC 8941), and two headers
-    /// joined into a list (`"k", "k"` or `k, k`). Taken as text, they would be new keys.
+    /// Also rejects keys mangled by libraries or proxies: one with parameters (`"k";v=1`, RFC 8941), and two headers
+    /// joined into a list (`"k", "k"` or `k, k`). Taken literally, they would be new keys.
     #[doc(hidden)]
     pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
         // A key without quotes and commas is neither a list nor has parameters. Overlong text is invalid anyway.
@@ -147,8 +146,8 @@ impl IdempotencyKey {
         StoredKey::new(self.as_str(), sent)
     }
 
-    /// Puts the name of the client's token before the key, so that equal keys of different clients do not collide.
-    /// Without a token, the key stays as it is.
+    /// Prefixes the key with the token name, so that keys from different clients do not collide. Without a token, the
+    /// key is unchanged.
     #[must_use]
     #[doc(hidden)]
     pub fn scoped(&self, scope: Option<&KeyScope>) -> Self {
@@ -158,7 +157,7 @@ impl IdempotencyKey {
         }
     }
 
-    /// The name of the token with which the key was sent, if there was one.
+    /// The name of the token with which the key was sent, if any.
     #[doc(hidden)]
     pub fn scope(&self) -> Option<&str> {
         self.as_str().split_once(SCOPE_END).map(|(scope, _)| scope)
@@ -192,7 +191,7 @@ fn unquote(text: &str) -> Option<String> {
     Some(content)
 }
 
-/// A client's own text for an order, such as the number of a cart: 1 to 64 printable characters.
+/// Free-form client text for an order, such as a cart number: 1 to 64 printable characters.
 #[derive(Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "internal", schema(value_type = String, min_length = 1, max_length = 64, examples("cart 17")))]
@@ -210,7 +209,7 @@ impl Reference {
         Ok(Self(text.into()))
     }
 
-    /// Parses the text from a stored record, by the same rules as input from a client.
+    /// Parses stored text with the same validation as client input.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }
@@ -281,8 +280,8 @@ impl_text!(IdempotencyKey);
 impl_text!(Reference);
 impl_text!(KeyScope);
 
-/// A time in milliseconds since 1970 (UTC). Clocks can be wrong, so it decides nothing but the expiry of holds
-/// (ADR 0020). In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
+/// Milliseconds since the Unix epoch (UTC). Clocks can be wrong, so it affects only hold expiry (ADR 0020). JSON uses
+/// RFC 3339: `2026-03-01T09:30:00.123Z`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "internal", schema(as = Time, description = "A time in UTC, with milliseconds."))]
@@ -293,7 +292,7 @@ impl Timestamp {
     /// The last millisecond of the year 9999, the last year of RFC 3339.
     const MAX: u64 = 253_402_300_799_999;
 
-    /// Converts a system time. A time before 1970 or after the year 9999 becomes the nearest one in that range.
+    /// Converts a system time, clamped to the years 1970 to 9999.
     pub fn of(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -307,7 +306,7 @@ impl Timestamp {
         self.0
     }
 
-    /// The time `duration` later, but at most the end of the year 9999.
+    /// Adds `duration`, saturating at the end of the year 9999.
     #[must_use]
     pub fn plus(self, duration: Duration) -> Self {
         Self::from_millis(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
@@ -338,7 +337,7 @@ impl FromStr for Timestamp {
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // JSON gets RFC 3339 text, and records get milliseconds. A `String` is faster here than `collect_str`, which
-        // would check each digit and separator for escapes on its own.
+        // would check each digit and separator for escapes separately.
         if serializer.is_human_readable() {
             serializer.serialize_str(&self.to_string())
         } else {
@@ -358,7 +357,7 @@ impl<'de> Deserialize<'de> for Timestamp {
 }
 
 /// The name of the token that a client used: 1 to 32 of `A-Z a-z 0-9 . _ -`. Keys are scoped by it: the same key sent
-/// with two tokens names two different trades.
+/// with two tokens identifies two different trades.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KeyScope(Arc<str>);
 
@@ -370,7 +369,7 @@ impl KeyScope {
         Ok(Self(text.into()))
     }
 
-    /// Parses the text from a stored record, by the same rules as input from a client.
+    /// Parses stored text with the same validation as client input.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }
@@ -388,7 +387,7 @@ impl KeyScope {
 pub struct Cents(u64);
 
 /// A price in a request, with at most two decimals.
-// Only a schema. Responses do without `multipleOf`, because validators that divide floats would reject valid prices.
+// Schema only. Responses omit `multipleOf`, because validators that divide floats would reject valid prices.
 #[cfg(feature = "internal")]
 #[derive(utoipa::ToSchema)]
 #[cfg_attr(

@@ -1,4 +1,4 @@
-//! A map by stock name that is fast to look up and can also be read in name order.
+//! A map keyed by stock name, with fast lookups and ordered iteration.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -34,7 +34,7 @@ impl StockName {
         Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 64"), bytes })
     }
 
-    /// Parses the text from a stored record, by the same rules as input from a client.
+    /// Parses stored text with the same validation as client input.
     pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }
@@ -73,8 +73,8 @@ impl PartialOrd for StockName {
 impl Ord for StockName {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // Names sort like their text. Apply compares names all the time, and nearly all differ in their first 16 bytes.
-        // So those bytes are compared first as one integer, and the whole text only if they are equal.
+        // Names sort like their text. Comparison is on apply's hot path, and nearly all names differ in their first 16
+        // bytes. So those bytes are compared first as one integer, and the whole text only if they are equal.
         let start = |name: &Self| u128::from_be_bytes(*name.bytes.first_chunk().expect("there are 64 bytes"));
         start(self).cmp(&start(other)).then_with(|| self.as_bytes().cmp(other.as_bytes()))
     }
@@ -103,7 +103,7 @@ impl AccountId {
         Ok(Self(text.into()))
     }
 
-    /// Parses the text from a stored record, by the same rules as input from a client.
+    /// Parses stored text with the same validation as client input.
     pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
         Self::new(text)
     }

@@ -5,22 +5,22 @@
 
 use std::{fmt, sync::OnceLock};
 
-/// The names that this process has seen. An enum holds only an index into them, so it stays small and `Copy`.
+/// The names interned by this process. An enum holds only an index into them, so it stays small and `Copy`.
 static NAMES: [OnceLock<Box<str>>; 255] = [const { OnceLock::new() }; 255];
 
-/// The name of a value that a newer server has added. A process remembers 255 such names, and calls any more `other`.
+/// The name of a value added by a newer server. A process interns up to 255 such names; the rest become `other`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OtherName(u8);
 
 impl OtherName {
     #[doc(hidden)]
     pub fn new(name: &str) -> Self {
-        // This finds the name, or puts it into the first free place.
+        // Find the name, or insert it into the first free slot.
         let index = (0..u8::MAX).find(|index| **NAMES[usize::from(*index)].get_or_init(|| name.into()) == *name);
         Self(index.unwrap_or(u8::MAX))
     }
 
-    /// The name as the server has sent it.
+    /// The name as sent by the server.
     pub fn as_str(self) -> &'static str {
         NAMES.get(usize::from(self.0)).and_then(OnceLock::get).map_or("other", |name| name)
     }
@@ -45,7 +45,7 @@ macro_rules! open_enum {
         #[cfg_attr(not(feature = "internal"), non_exhaustive)]
         pub enum $type {
             $($(#[$meta])* $variant,)*
-            /// A value that a newer server has added.
+            /// A value added by a newer server.
             Other($crate::values::OtherName),
         }
 

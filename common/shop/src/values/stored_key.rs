@@ -7,11 +7,11 @@ const HASH_BYTES: usize = 16;
 /// first, each new file with both kinds of keys would overlap all old files, and compactions would rewrite those.
 const NO_TIME: u64 = (1 << (8 * TIME_BYTES)) - 1;
 
-/// A timestamp followed by a hash. Its order is that of [its bytes](Self::to_bytes).
+/// A timestamp followed by a hash. It sorts like [its bytes](Self::to_bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoredKey {
-    /// The Unix time in the client's UUIDv7. It makes recent keys neighbours in the database, which speeds up lookups
-    /// and compactions. It is part of the key's text, so a wrong clock costs only speed.
+    /// The Unix time in the client's UUIDv7. It keeps recent keys adjacent in the database, which speeds up lookups and
+    /// compactions. It is part of the key's text, so a wrong clock affects only performance.
     time_ms: u64,
     /// 128 bits of BLAKE3 over the whole key. Nobody can find a second key for another client's outcome, and a trillion
     /// keys collide by chance with a probability of 10^-15.
@@ -34,8 +34,8 @@ impl StoredKey {
     }
 }
 
-/// The timestamp of a key that begins like a UUIDv7, with `tttttttt-tttt-7` (RFC 9562, section 5.7). The rest is ignored,
-/// so keys derived from one, such as `UUID/confirm`, stay ordered too.
+/// The timestamp of a key that starts like a UUIDv7, with `tttttttt-tttt-7` (RFC 9562, section 5.7). The rest is
+/// ignored, so keys derived from one, such as `UUID/confirm`, stay ordered too.
 fn uuid_v7_time_ms(key: &str) -> Option<u64> {
     let [high @ .., b'-', a, b, c, d, b'-', b'7'] = key.as_bytes().first_chunk::<15>()? else { return None };
     let mut digits = high.iter().chain([a, b, c, d]).map(|digit| char::from(*digit).to_digit(16));

@@ -1,4 +1,5 @@
-// Requests to the frontend. They carry the client's token, if it has one. Only the session storage of this tab keeps it.
+// Requests to the frontend. They carry the client's token, if it has one. It is kept only in this tab's session
+// storage.
 
 import { byId } from "./dom.js";
 
@@ -68,7 +69,8 @@ let undecided;
 let isWaiting = false;
 let onDecided;
 
-// Makes a UUIDv7, because the service stores time-ordered keys faster. Browsers offer randomUUID only on pages with TLS.
+// Generates a UUIDv7, because the service stores time-ordered keys faster. Browsers offer randomUUID only on pages with
+// TLS.
 export function newKey() {
   const bytes = crypto.getRandomValues(new Uint8Array(10));
   bytes[0] = 0x70 | (bytes[0] & 0x0f); // The version.

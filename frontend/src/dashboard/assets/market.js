@@ -3,7 +3,7 @@
 import { announce, call, may, sender, serverTimeMs, showResult, startOperations, submit } from "./api.js";
 import { byId, html, show } from "./dom.js";
 
-// Lists are read again instead of following the order stream. So a page costs the same however busy the cluster is,
+// Lists are polled instead of following the order stream. So a page costs the same however busy the cluster is,
 // and it also sees prices and holds change.
 const REFRESH_MS = 1000;
 const REFRESH_AFTER_ERROR_MS = 5000;
@@ -422,7 +422,7 @@ export function resetMarket() {
 export function startMarket() {
   byId("market-view").addEventListener("click", handleClick);
   byId("market-view").addEventListener("input", handleInput);
-  // A key that is held down would press its button again and again, also at a new price.
+  // A key that is held down would press its button repeatedly, even at a new price.
   byId("market-view").addEventListener("keydown", (event) => {
     if (event.repeat && event.key === "Enter") event.preventDefault();
   });

@@ -29,7 +29,7 @@ function showPermissions() {
   shownSender = JSON.stringify(sender);
 }
 
-// The URL fragment names the view. It can also bring the token of a playground, because browsers do not send it to
+// The URL fragment names the view. It can also carry a playground token, because browsers do not send it to
 // servers. That token is removed from the address bar.
 function showView() {
   const given = new URLSearchParams(location.hash.slice(1)).get("token");
@@ -38,7 +38,7 @@ function showView() {
     history.replaceState(null, "", "#/cluster");
   }
   document.body.classList.toggle("playground", Boolean(sessionStorage.getItem("playground-token")));
-  // The link that skips the header keeps the view.
+  // The skip link keeps the view.
   if (location.hash === "#main" && document.body.dataset.view) return;
   const view = location.hash === "#/market" ? "market" : "cluster";
   document.body.dataset.view = view;
@@ -55,7 +55,7 @@ let connection = new AbortController();
 let updatedAt = performance.now();
 let problem = "";
 
-// The newest logs, while the user holds them still.
+// The newest logs, while the user has frozen the view.
 let withheldLog;
 const isHeld = () => byId("hold").ariaPressed === "true";
 
@@ -174,7 +174,7 @@ function moveSelection(event) {
   column?.querySelector("a").focus();
 }
 
-// --- The replay. Each step of a failover comes with its picture, which takes the place of the live one. ---
+// --- The replay. Each step of a failover comes with its picture, which replaces the live one. ---
 
 const STEP_MS = 3000;
 
@@ -199,7 +199,7 @@ function showReplay() {
     for (const other of list.querySelectorAll(".step")) other.tabIndex = other === stop ? 0 : -1;
   }
   const isEmpty = stepsOf().length === 0;
-  // The first story needs the room of the suggestions. After that, they stay as the user leaves them.
+  // The first story needs the space that the suggestions occupy. After that, they stay as the user leaves them.
   if (isEmpty !== byId("replay-controls").hidden) byId("experiments")?.toggleAttribute("open", isEmpty);
   byId("replay-controls").hidden = isEmpty;
   byId("replay-play").textContent = player ? "Pause" : step ? "Play" : "Replay";
@@ -211,7 +211,7 @@ function showReplay() {
     html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`,
   );
   if (!step) return;
-  // A newer failover may have folded this one.
+  // A newer failover may have collapsed this one.
   step.closest("details")?.setAttribute("open", "");
   const [badge, picture] = byId("replay").children;
   badge.textContent = `Replay: step ${replay.number + 1} of ${steps.length}`;
@@ -375,7 +375,7 @@ async function control(verb, name) {
   // The page shows the steps of an election or a catch-up itself.
   const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
   output.textContent = error ? error.message : lines.join("; ");
-  // The next command may come from a terminal, and would make this result untrue.
+  // The next command may come from a terminal, and would make this result stale.
   resultTimer = setTimeout(() => {
     output.textContent = "";
     output.classList.remove("bad");
@@ -413,8 +413,8 @@ if (byId("part-state")) {
     sessionStorage.removeItem("token");
     location.reload();
   });
-  // A page is secure if it has come with TLS, or from this machine. Each origin has its own session storage, so a token
-  // gets to an insecure one only through this form.
+  // A page is secure if it was served over TLS or from this machine. Each origin has its own session storage, so a
+  // token gets to an insecure one only through this form.
   byId("over-http").hidden = isSecureContext;
   byId("sign-in").addEventListener("submit", (event) => {
     event.preventDefault();

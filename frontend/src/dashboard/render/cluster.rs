@@ -65,14 +65,14 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     }
 }
 
-/// Whether the replica is a follower that hears no leader. It may still remember the last one.
+/// Whether the replica is a follower with no leader contact. It may still remember the last one.
 fn lacks_leader(replica: &ReplicaState) -> bool {
     let has_problem = replica.current().is_some_and(|raft| raft.problem.is_some());
     let follower = replica.health.as_ref().ok().filter(|health| health.role == Role::Follower);
     replica.is_member && follower.is_some_and(|health| health.leader.is_none() || health.isolated || has_problem)
 }
 
-/// One arrow from the leader to each replica that says that it hears this leader.
+/// One arrow from the leader to each replica that reports contact with it.
 fn copies(leader: &ReplicaState, replicas: &[ReplicaState]) -> Vec<Message> {
     let follows = |other: &&ReplicaState| {
         let hears = other.health.as_ref().is_ok_and(|health| health.leader == Some(leader.id));
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_leader_without_a_majority_says_so() {
         let mut view = fixtures::view();
-        view.replicas[2].raft.as_mut().unwrap().problem = Some("replica 1 at 10.0.0.1 does not answer".into());
+        view.replicas[2].raft.as_mut().unwrap().problem = Some("replica 1 at 10.0.0.1 does not respond".into());
         let html = diagram(&view, &|_| &[]).into_string();
         assert!(html.contains("leader, term 7, no quorum") && !html.contains("node leader"), "{html}");
     }

@@ -36,7 +36,7 @@ struct Story {
 
 /// Renders the last failovers and catch-ups: the newest in full, and the older ones collapsed.
 pub(super) fn list(view: &View) -> Markup {
-    // Of these replicas, the newest events are not known. The last old leader has missed the election anyway.
+    // These replicas' newest events are unknown. The last old leader has missed the election anyway.
     let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
     let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
     let caveat = absent.next().map(|replica| {
@@ -198,7 +198,7 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     match step.action {
         Action::Noticed { leader, exited: false } if is_gone => put(picture, leader, Node::new(Look::Down, "silent")),
         Action::TradesStalled | Action::RouteLost if is_gone && Some(step.at) < failover.caused() => {
-            put(picture, replica, Node::new(Look::Down, "no answer"));
+            put(picture, replica, Node::new(Look::Down, "no response"));
         }
         Action::QuorumLost if step.at <= failover.elected => forget_old_leader(picture),
         Action::Stood { term } => {
@@ -217,7 +217,7 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
                 forget_old_leader(picture);
             }
         }
-        // The others learn of the new leader by its first entry, which leaves no step. So their old state may be over.
+        // The others learn of the new leader by its first entry, which leaves no step. So their old state may be stale.
         Action::Ready => {
             let current = follower(failover.term).state;
             let others = picture.replicas.iter_mut().filter(|(id, _)| ![replica, failover.old_leader].contains(id));
@@ -227,7 +227,7 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     }
 }
 
-/// Draws what one step says by itself. At the end of its story, `last_leader` leads `last_term`.
+/// Draws one step in isolation. At the end of its story, `last_leader` leads `last_term`.
 fn draw(picture: &mut Picture, step: &Step, last_leader: ReplicaId, last_term: u64) {
     let replica = step.replica;
     picture.messages.clear();
@@ -316,7 +316,7 @@ fn unrecorded() -> Node {
     Node::new(Look::Unrecorded, "")
 }
 
-/// Says in one sentence why a step happens, or why it matters.
+/// Explains in one sentence why a step happens, or why it matters.
 fn explanation(action: &Action) -> &'static str {
     match action {
         Action::Isolated => "The leader keeps running and taking trades, because nobody tells it about the cut.",
@@ -340,7 +340,7 @@ fn explanation(action: &Action) -> &'static str {
             "A replica that sees a higher term knows that its own time as the leader is over."
         }
         Action::Truncated { .. } => "No majority had stored this, so no client was told of it, and it can be dropped.",
-        Action::TradesStalled => "A leader answers a trade only when a majority has stored it.",
+        Action::TradesStalled => "A leader acknowledges a trade only when a majority has stored it.",
         Action::RouteLost => "The frontend holds the trades back, and checks the replicas from the highest id down.",
         Action::RouteFound { .. } => {
             "The frontend checks the replicas from the highest id down, and trusts the leader with the highest term."
@@ -402,8 +402,8 @@ mod tests {
             assert_eq!(picture.replicas[3].1.look, Look::Unrecorded);
         }
         let expected = [
-            "follower 7, follower 7, no answer, trades>3",
-            "follower 7, follower 7, no answer",
+            "follower 7, follower 7, no response, trades>3",
+            "follower 7, follower 7, no response",
             "follower 7, follower 7, has exited",
             "follower 7, candidate 8, has exited, 2>1 Request",
             "follower 8, candidate 8, has exited, 1>2 Vote",

@@ -16,7 +16,7 @@ use crate::dashboard::{
 
 /// Number of shades for terms in the style sheet.
 const TERM_SHADES: u64 = 2;
-/// An index from here on is wider than its column, so only every other one is shown.
+/// An index at least this large is wider than its column, so only every other one is shown.
 const WIDE_INDEX_MIN: u64 = 1_000;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;

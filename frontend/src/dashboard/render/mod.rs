@@ -136,7 +136,7 @@ fn sign_in_form() -> Markup {
     }
 }
 
-/// Renders the buttons with which a person steps through a failover.
+/// Renders the buttons for stepping through a failover.
 fn replay_controls() -> Markup {
     html! {
         div.tools #replay-controls role="group" aria-label="Replay" hidden {
@@ -160,7 +160,7 @@ fn controls() -> Markup {
     }
 }
 
-/// Renders suggestions for a new cluster. The script folds them once there is something to replay.
+/// Renders suggestions for a new cluster. The script collapses them once there is something to replay.
 fn experiments() -> Markup {
     html! {
         details.local #experiments open { summary { "Things to try" } ol {

@@ -33,7 +33,7 @@ pub(super) struct Picture {
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) look: Look,
-    /// Such as `follower, term 7`. Each comma begins a new line.
+    /// Such as `follower, term 7`. Each comma starts a new line.
     pub(super) state: String,
     /// Whether the replica is cut off from the others.
     pub(super) is_cut: bool,
@@ -105,12 +105,12 @@ impl Kind {
 }
 
 impl Picture {
-    /// The node of a replica; `None` if the picture lacks it.
+    /// The node of a replica; `None` if it is not in the picture.
     pub(super) fn node(&mut self, replica: ReplicaId) -> Option<&mut Node> {
         self.replicas.iter_mut().find(|(id, _)| *id == replica).map(|(_, node)| node)
     }
 
-    /// Returns exactly one line for each pair of replicas, as the places of its sender and its receiver.
+    /// Returns exactly one line for each pair of replicas, as the positions of its sender and its receiver.
     fn lines(&self) -> Vec<(usize, usize, Kind)> {
         let mut lines = Vec::new();
         for (place, (id, node)) in self.replicas.iter().enumerate() {

@@ -1,7 +1,8 @@
 //! The geometry of the diagram, in SVG units.
 //!
-//! The replicas have fixed places on a ring, so each pair has its own straight line. The frontend and the catalog are in
-//! the upper corners. Their lines go around the outside of the ring, so they cross nothing, whichever replica leads.
+//! The replicas have fixed positions on a ring, so each pair has its own straight line. The frontend and the catalog
+//! are in the upper corners. Their lines go around the outside of the ring, so they cross nothing, whichever replica
+//! leads.
 
 use std::{f64::consts::TAU, fmt};
 
@@ -57,7 +58,7 @@ pub(super) struct Label {
     pub(super) anchor: &'static str,
 }
 
-/// The places of the replicas, counterclockwise. The last is at the top, because the highest id leads a new cluster.
+/// The replica positions, counterclockwise. The last is at the top, because the highest id leads a new cluster.
 pub(super) struct Ring {
     places: usize,
     pub(super) node_radius: f64,
@@ -71,7 +72,7 @@ impl Ring {
     pub(super) fn centre(&self, place: usize) -> Point {
         let angle = |steps: usize| TAU * steps as f64 / self.places as f64;
         let depth = |steps: usize| 1.0 - angle(steps).cos();
-        // An odd number of places has none at the bottom, so the ring is stretched to fill the height.
+        // An odd number of positions has none at the bottom, so the ring is stretched to fill the height.
         let y = TOP + (BOTTOM - TOP) * depth(place + 1) / depth(self.places / 2).max(1.0);
         let half_width = if self.places <= 3 { 160.0 } else { 195.0 };
         point((MIDDLE - half_width * angle(place + 1).sin()).round(), y.round())
@@ -108,7 +109,7 @@ impl Ring {
         (points.into_iter().rev().map(Point::mirrored).collect(), Label { at: at.mirrored(), anchor: "end" })
     }
 
-    /// Returns the way from the frontend to the replica at `to`, and the start of its label.
+    /// Returns the path from the frontend to the replica at `to`, and the start of its label.
     fn around(&self, to: Point) -> (Vec<Point>, Point) {
         let Point { x, y } = FRONTEND;
         let reach = self.node_radius + GAP;

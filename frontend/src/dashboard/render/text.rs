@@ -26,7 +26,7 @@ pub(super) fn rate(value: f64) -> String {
     if value < 10.0 && value > 0.0 { format!("{value:.1}") } else { grouped(value.round() as u64) }
 }
 
-/// Formats a number with commas between the thousands, such as `12,345`.
+/// Formats a number with thousands separators, such as `12,345`.
 pub(super) fn grouped(value: u64) -> String {
     if value < 1_000 { value.to_string() } else { format!("{},{:03}", grouped(value / 1_000), value % 1_000) }
 }

@@ -78,7 +78,7 @@ pub enum Lookup {
     Bypass,
 }
 
-/// Counters for metrics and for the cache log. They only grow.
+/// Counters for metrics and for the cache log. They are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheCounts {
     /// The number of times that a lease has expired before it was renewed.
@@ -158,7 +158,7 @@ impl Cache {
         let Some(entries) = &mut self.entries else { return };
         let name = response.stock.name;
         match entries.peek_mut(&name) {
-            // Several lookups have missed at the same time, and an earlier one has already stored this value.
+            // Several lookups missed concurrently, and an earlier one has already stored this value.
             Some(Entry { response: Some(cached), .. }) => {
                 assert_eq!(cached.stock, response.stock, "a stock changes only after its invalidation");
                 return;
@@ -190,7 +190,7 @@ impl Cache {
         self.entries.as_ref().and_then(|entries| entries.peek(name)).is_some_and(|entry| entry.response.is_none())
     }
 
-    /// Drops stocks that are about to change. Returns those to fetch again before a client asks for them (ADR 0022).
+    /// Drops stocks that are about to change. Returns those to prefetch before a client asks for them (ADR 0022).
     pub fn invalidate(&mut self, stocks: &InvalidatedStocks) -> Vec<StockName> {
         // An invalidation that names no stocks applies to all of them.
         let InvalidatedStocks::Named(names) = stocks else {
@@ -208,7 +208,7 @@ impl Cache {
     /// using the lease before the catalog considers it ended.
     pub fn renewed(&mut self, asked_at: MonotonicTime, duration: Duration, now: MonotonicTime) {
         let end = asked_at.plus(duration);
-        // A slow reply can bring a lease that has already expired, or that ends before the current one. Ignore the
+        // A slow reply can carry a lease that has already expired, or that ends before the current one. Ignore the
         // former, and keep whichever end is later.
         if end > now {
             self.lease_end = self.leased_until(now).max(Some(end));

@@ -48,14 +48,15 @@ struct StoppedReplica {
     cluster_id: Option<String>,
     id: Option<RaftId>,
     log: Option<SalvagedLog>,
-    /// Any corruption that may have cost the log entries that this replica acknowledged. What is left of the log is
-    /// still used. But the replica does not count towards the majority that proves that nothing is missing.
+    /// Any corruption that may have cost the log entries that this replica acknowledged. The rest of the log is still
+    /// used. But the replica does not count towards the majority that proves that nothing is missing.
     corruption: Option<String>,
 }
 
 impl StoppedReplica {
-    /// Locks the data directory `path`, and reads whose it is and what is left of its log. Fails if `path` is not a
-    /// replica's data directory of this format, or if it is in use. Corruption is only noted in the field `corruption`.
+    /// Locks the data directory `path` and reads its owner and what is left of its log. Fails if `path` is not a
+    /// replica's data directory of this format, or if it is in use. Corruption is only recorded in the field
+    /// `corruption`.
     fn open(path: &Path) -> Result<Self> {
         // The marker holds no data, so its loss must not keep a log from being read.
         let has_lost_marker = path.join(LOG_DIRECTORY).is_dir() && !has_marker(path, DATA_KIND);
@@ -67,8 +68,8 @@ impl StoppedReplica {
         let log = SalvagedLog::open(&path.join(LOG_DIRECTORY));
         let corruption = corruption_of(path, &log);
         let log = log.ok();
-        // The log and the identity file both name the replica. Prefer the log, because it says whose acknowledgements
-        // it holds.
+        // The log and the identity file both identify the replica. Prefer the log, because it says whose
+        // acknowledgements it holds.
         let (cluster_id, id) = match (log.as_ref().and_then(|log| log.owner.clone()), Identity::peek(path)) {
             (Some(owner), _) => (Some(owner.cluster_id), Some(owner.id)),
             (None, Some(identity)) => (identity.cluster_id.clone(), Some(identity.raft_id())),
@@ -100,7 +101,7 @@ fn corruption_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
         Err(_) if !data.join(LOG_DIRECTORY).exists() => Some("it has no Raft log".into()),
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
         Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
-        // An intact log can be an old copy. The replica may have learned that from the leader.
+        // An intact log can be a stale copy. The replica may have learned that from the leader.
         Ok(_) => match recorded_fault(data, Part::Log) {
             Ok(fault) => fault.map(|fault| fault.message),
             Err(error) => Some(format!("{error:#}")),
@@ -113,8 +114,8 @@ fn corruption_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
 /// this fails, it is unchanged. Blocks.
 ///
 /// # Errors
-/// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing
-/// in them can be used. Missing entries are not an error: the result names them.
+/// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing in
+/// them can be used. Missing entries are not an error: the result lists them.
 pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> Result<Recovered> {
     let mut sources = directories.iter().map(|path| StoppedReplica::open(path)).collect::<Result<Vec<_>>>()?;
     // The newest log comes first: by term, then by index. A longer log of an older term ends in entries that were never
@@ -122,8 +123,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     sources.sort_by_key(|source| Reverse(source.log_end()));
     let from_cluster_id = common_cluster(&sources)?;
     let named = directories.iter().map(fs::canonicalize).collect::<Result<Vec<_>, _>>()?;
-    // The sources may be the last copies, so nothing is written into them. `data` need not exist yet, so resolve the
-    // links in its nearest existing parent.
+    // The sources may be the last copies, so nothing is written into them. `data` need not exist yet, so resolve
+    // symlinks in its nearest existing parent.
     let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
     let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
     ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
@@ -132,7 +133,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let mut skipped = unnamed_subdirectories(&named);
     let states = find_states(&sources, &mut skipped);
     let work = draft.path().join("replayed");
-    // If no state is usable, nothing is copied and the replay starts with an empty state. That works if a log still
+    // If no state is usable, nothing is copied and the replay starts from an empty state. That works if a log still
     // starts at index 0.
     copy_newest(
         &states,
@@ -164,7 +165,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
 
     let (has_majority, unread_voters) = count_voters(&sources, &membership);
     let mut newest = logs.iter().filter_map(|log| log.end).chain(committed).max();
-    // What a corrupt log has lost may have been acknowledged, unless an intact majority lacks it too.
+    // Entries lost from a corrupt log may have been acknowledged, unless an intact majority is missing them too.
     if !has_majority {
         newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_DIRECTORY))).max());
     }
@@ -182,8 +183,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     })
 }
 
-/// The id of the cluster to which the sources belong; `None` if none of them can tell. Fails if they name different
-/// clusters.
+/// The sources' cluster id; `None` if none of them has a readable one. Fails if they belong to different clusters.
 fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_deref()?)));
     let Some((path, cluster)) = known.next() else { return Ok(None) };
@@ -197,8 +197,8 @@ fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     Ok(Some(cluster))
 }
 
-/// Returns a hint for each `corrupt-N` directory inside the `named` directories that the operator has not named too.
-/// Such directories are read only on request, because they may hold wrong orders.
+/// Returns a hint for each `corrupt-N` directory inside the `named` directories that the operator did not also pass.
+/// Such directories are read only on request, because they may hold incorrect orders.
 fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
         named.iter().flat_map(|data| copy_directories(data)).filter(|path| path.exists() && !named.contains(path));
@@ -207,8 +207,8 @@ fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
         .collect()
 }
 
-/// Lists the state databases and checkpoints of all sources, each with its last entry, the newest first. Empty ones are
-/// left out, and the errors of unreadable ones are added to `skipped`.
+/// Lists the state databases and checkpoints of all sources, each with its last entry, newest first. Empty ones are
+/// omitted, and the errors of unreadable ones are added to `skipped`.
 fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(LogId, PathBuf)> {
     let mut states = Vec::new();
     for path in sources.iter().flat_map(|source| stored_states(source.dir.path())) {
@@ -221,9 +221,9 @@ fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(Lo
     states
 }
 
-/// Copies the newest usable one of `states`, which are sorted newest first, to `target`. A state is usable if each of
-/// its rows can be read from it or from another state. Fails if an older intact state has other orders, because only
-/// the operator can find out which one is right.
+/// Copies the newest usable state in `states`, which are sorted newest first, to `target`. A state is usable if each of
+/// its rows can be read from it or from another state. Fails if an older intact state has different orders, because
+/// only the operator can find out which one is right.
 fn copy_newest(
     states: &[(LogId, PathBuf)],
     target: &Path,
@@ -237,8 +237,8 @@ fn copy_newest(
         let faults = Faults::new(None);
         let copy = StateDb::open(target, faults.clone())?;
         if let Err(error) = assemble(base, &others, &copy) {
-            // `faults` belongs to the copy, so writing to `target` has failed, and `base` may be intact. Give up: going
-            // on with an older state would lose orders that a recovery onto another disk can save.
+            // `faults` belongs to the copy, so writing to `target` failed, and `base` may be intact. Give up: falling
+            // back to an older state would lose orders that a recovery onto another disk can save.
             if faults.borrow().is_some() {
                 return Err(error);
             }
@@ -249,8 +249,8 @@ fn copy_newest(
         }
         for ((_, path), older) in states.iter().zip(&opened).skip(number + 1) {
             let Ok(totals) = older.totals() else { continue };
-            // Both states come from one committed log, so the older one's orders must be the first orders of the newer
-            // one. A difference counts only if the older state is intact; that check is slow, so it comes last.
+            // Both states come from one committed log, so the older one's orders must be a prefix of the newer one's. A
+            // difference counts only if the older state is intact; that check is slow, so it comes last.
             if copy.digest_at(totals.orders)? != Some(totals.digest) && older.compute_totals() == Ok(totals) {
                 bail!(
                     "{} and {} hold different orders; omit the replica whose orders are wrong",
@@ -264,8 +264,8 @@ fn copy_newest(
     Ok(())
 }
 
-/// Applies to `state` all entries in `logs` that follow it. Returns how many orders are certain, because they were made
-/// at or before the entry `committed`.
+/// Applies to `state` all entries in `logs` that follow it. Returns how many orders are certain, because they were
+/// created at or before the entry `committed`.
 fn replay(
     state: &ReplicatedState,
     logs: &[&SalvagedLog],
@@ -313,8 +313,8 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
     None
 }
 
-/// Returns two things: whether the sources with intact logs are a quorum, and the voters of which no intact log was
-/// read. If the intact logs are a quorum, the newest of them has every committed entry.
+/// Returns whether the sources with intact logs are a quorum, and the voters for which no intact log was read. If the
+/// intact logs are a quorum, the newest of them has every committed entry.
 fn count_voters(sources: &[StoppedReplica], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
     // Count Raft ids, so that two copies of one directory count once, and the old directory of a replaced replica does
     // not count.

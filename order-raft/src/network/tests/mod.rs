@@ -482,5 +482,5 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let error = client.stream_append(stream::iter([heartbeat]), option()).await.err().unwrap().to_string();
     assert!(error.contains("has lost entry 7"), "{error}");
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
-    assert!(fault.message.contains("lacks entry 7") && fault.is_untrusted(), "{fault}");
+    assert!(fault.message.contains("missing entry 7") && fault.is_untrusted(), "{fault}");
 }

@@ -153,7 +153,7 @@ async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
     cluster.write_entries(lag).await;
     cluster.wait_for_catch_up(cluster.followers[1].id).await;
 
-    let lacks = busy(format!("replica 3 still lacks {lag} log entries; try again when it has caught up"));
+    let lacks = busy(format!("replica 3 is {lag} log entries behind; try again when it has caught up"));
     cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
     let transfer = despite_late_answers(async || cluster.node.transfer_to(voter.id, "a test").await).await;
     let text = "replica 1 lags too far behind to take over; try again when it has caught up";

@@ -35,8 +35,8 @@ pub(super) const VOTE: &[u8] = b"vote";
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// The key of the last purged log id.
 pub(super) const PURGED: &[u8] = b"purged";
-/// This key is written once the file with the sync mark exists. If that file is missing later, the key shows that it
-/// was deleted. Without the key, the first start has merely crashed before creating the file.
+/// This key is written once the sync mark file exists. If that file is missing later, the key shows that it was
+/// deleted. Without the key, the first start merely crashed before creating the file.
 pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
 
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
@@ -74,12 +74,12 @@ impl Database {
         Ok(Self { db, path: path.to_owned() })
     }
 
-    /// Opens a database that no process uses, without changing a file.
+    /// Opens a database that no process uses, without modifying any files.
     pub(super) fn open_read_only(path: &Path) -> anyhow::Result<Self> {
         Self::open_read_only_with(path, recovery_mode(path))
     }
 
-    /// Like [`Self::open_read_only`]; `mode` says which corruption of the write-ahead log is accepted.
+    /// Like [`Self::open_read_only`]; `mode` says which write-ahead log corruption is tolerated.
     pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
         // Check for the directory first, because RocksDB would create a missing one even when it opens read-only.
         if !path.try_exists()? {
@@ -140,12 +140,12 @@ impl Database {
         changes.0.put_cf(self.meta(), key, codec::encode(&value.to_format()));
     }
 
-    /// Writes the changes atomically. They can be read at once, and are durable after the next [`Self::sync`].
+    /// Writes the changes atomically. They can be read immediately, and are durable after the next [`Self::sync`].
     pub(super) fn write(&self, changes: LogBatch) -> Result<(), Fault> {
         self.db.write(changes.0).map_err(|error| Fault::from(&error))
     }
 
-    /// Size of the files that hold entries, without those that are still in memory.
+    /// Size of the files that hold entries, excluding those still in memory.
     pub(super) fn log_file_bytes(&self) -> Result<u64, Fault> {
         let bytes =
             self.db.property_int_value_cf(self.log(), LIVE_SST_FILES_SIZE).map_err(|error| Fault::from(&error))?;
@@ -171,8 +171,8 @@ impl Database {
         families.into_iter().try_for_each(|family| self.db.flush_cf(family)).map_err(|error| Fault::from(&error))
     }
 
-    /// Deletes files that hold only entries up to and including `last`. This takes effect at once and survives a power
-    /// failure, so the purge of these entries must already be durable.
+    /// Deletes files that hold only entries up to and including `last`. This takes effect immediately and survives a
+    /// power failure, so the purge of these entries must already be durable.
     pub(super) fn delete_files_through(&self, last: u64) -> Result<(), Fault> {
         // Unlike the ranges of iterators and of `delete_range`, this one includes its end.
         self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(last)).map_err(|error| Fault::from(&error))
@@ -246,7 +246,7 @@ impl Database {
         })
     }
 
-    /// Converts an error of RocksDB into an I/O error that carries a `Fault` and names this log's directory.
+    /// Converts a RocksDB error into an I/O error that carries a `Fault` and includes this log's directory.
     fn read_error(&self, error: &rocksdb::Error) -> io::Error {
         Fault::from(error).during(format_args!("cannot read the Raft log in {}", self.path.display())).into()
     }
@@ -281,7 +281,7 @@ pub(super) fn decode_meta<T: HasFormat>(path: &Path, key: &[u8], bytes: &[u8]) -
         .map_err(|error| unreadable(path, &format!("the record '{}'", String::from_utf8_lossy(key)), &error))
 }
 
-/// The owner contains no type of openraft, so it is its own format.
+/// The owner contains no openraft types, so it is its own format.
 impl HasFormat for LogOwner {
     type Format = Self;
 
@@ -294,7 +294,8 @@ impl HasFormat for LogOwner {
     }
 }
 
-/// The error for a record of the log in `path` that cannot be decoded. `what` names the record, such as "entry 42".
+/// The error for a record of the log in `path` that cannot be decoded. `what` identifies the record, such as "entry
+/// 42".
 fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
     Fault::from(error).during(format_args!("cannot read {what} of the Raft log in {}", path.display())).into()
 }
@@ -311,12 +312,12 @@ fn recovery_mode(path: &Path) -> DBRecoveryMode {
         // sync. The sync mark decides whether the rest was acknowledged.
         DBRecoveryMode::PointInTime
     } else {
-        // Nothing would notice lost records, so only an incomplete last one is allowed.
+        // Nothing would detect lost records, so only an incomplete last one is allowed.
         DBRecoveryMode::TolerateCorruptedTailRecords
     }
 }
 
-/// RocksDB's settings for the log's database as a whole. The column families have their own settings too.
+/// Database-wide RocksDB options for the log. Each column family also has its own.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
@@ -360,8 +361,8 @@ fn log_options() -> Options {
 /// RocksDB's settings for the column families that hold no entries: `meta` and the unused default family.
 fn meta_options() -> Options {
     let mut options = Options::default();
-    // RocksDB allocates each write-ahead file in advance, as large as the largest buffer of any family. Its default would
-    // take 70 MB of a nearly full disk.
+    // RocksDB preallocates each write-ahead file, as large as the largest buffer of any family. Its default would take
+    // 70 MB of a nearly full disk.
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_compression_type(DBCompressionType::None);
     options

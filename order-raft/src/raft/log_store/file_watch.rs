@@ -23,7 +23,7 @@ pub(super) struct FileWatch {
 }
 
 impl FileWatch {
-    /// Starts to watch `db`, which has just been opened. At that point, only its newest write-ahead file is needed.
+    /// Starts watching `db`, which has just been opened. At that point, only its newest write-ahead file is needed.
     pub(super) fn new(db: &Arc<Database>) -> Self {
         let path = db.path().to_owned();
         let needed = write_ahead_files(&path).and_then(|found| found.last().copied()).into_iter().collect();
@@ -61,8 +61,8 @@ impl FileWatch {
                 self.path.display()
             );
         }
-        // Saving has started a new write-ahead file, and only that one is needed now. If it has been deleted as well,
-        // the next check finds no file and saves again.
+        // Saving started a new write-ahead file, and only that one is needed now. If it has been deleted as well, the
+        // next check finds no file and saves again.
         if let Some(found) = write_ahead_files(&self.path) {
             self.needed = found.last().copied().into_iter().collect();
         }

@@ -14,8 +14,8 @@ use crate::{metrics, raft::fault::Fault};
 /// The maximum number of writes that may wait for an fsync. When the queue is full, the next append blocks.
 const FLUSH_WAITERS_MAX: usize = 16_384;
 
-/// After a write fails, RocksDB refuses later calls with a message that has no cause. The writer and the flusher can
-/// meet these two errors in either order, so the one without the cause waits this long for the other.
+/// After a write fails, RocksDB rejects later calls with a message that has no cause. The writer and the flusher can
+/// hit these two errors in either order, so the one without the cause waits this long for the other.
 const CAUSE_WAIT_MAX: Duration = Duration::from_secs(1);
 const CAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -37,7 +37,7 @@ impl Fatal {
         Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new(), cause_wait_max: CAUSE_WAIT_MAX }
     }
 
-    /// Records a failure, and calls `on_fatal` if it is the first. Always returns the first failure, as an error.
+    /// Records a failure and calls `on_fatal` if it is the first. Always returns the first failure, as an error.
     pub(super) fn report(&self, fault: Fault) -> io::Error {
         if fault.is_secondary() {
             self.wait_for_cause();
@@ -49,7 +49,7 @@ impl Fatal {
         self.check().expect_err("a failure was just recorded")
     }
 
-    /// Gives another thread a moment to report its failure first, because that one names the cause. See
+    /// Gives another thread a moment to report its failure first, because that one includes the cause. See
     /// [`CAUSE_WAIT_MAX`].
     fn wait_for_cause(&self) {
         let deadline = Instant::now() + self.cause_wait_max;
@@ -67,8 +67,8 @@ impl Fatal {
     }
 }
 
-/// The handle of the thread that syncs the log. Dropping it completes the remaining waiters, syncs once more and ends
-/// the thread.
+/// The handle of the thread that syncs the log. Dropping it completes the remaining waiters, syncs one last time and
+/// stops the thread.
 pub(super) struct Flusher {
     waiters: Option<mpsc::SyncSender<Waiter>>,
     thread: Option<thread::JoinHandle<()>>,
@@ -90,24 +90,24 @@ impl Flusher {
     pub(super) fn submit(&self, waiter: Waiter) {
         let sender = self.waiters.as_ref().expect("taken only by drop");
         if let Err(mpsc::SendError(waiter)) = sender.send(waiter) {
-            waiter(Err(io::Error::other("the thread that syncs the Raft log has stopped")));
+            waiter(Err(io::Error::other("the Raft log flusher thread has stopped")));
         }
     }
 }
 
 impl Drop for Flusher {
     fn drop(&mut self) {
-        // Dropping the sender closes the channel, which makes the thread sync for the last time and end.
+        // Dropping the sender closes the channel, which makes the thread sync one last time and exit.
         drop(self.waiters.take());
         let joined = self.thread.take().map(thread::JoinHandle::join);
         if matches!(joined, Some(Err(_))) {
-            tracing::error!("the thread that syncs the Raft log panicked");
+            tracing::error!("the Raft log flusher thread panicked");
         }
     }
 }
 
-/// The loop of the flusher thread. It takes all queued waiters, which are callbacks that wait for an fsync, syncs once
-/// for all of them, and calls each one with the result. It ends when the channel closes. `sync` makes all earlier
+/// The flusher thread's main loop. It takes all queued waiters, which are callbacks that wait for an fsync, syncs once
+/// for all of them, and calls each one with the result. It exits when the channel closes. `sync` makes all earlier
 /// writes durable; its argument `is_last` is true only for the final sync. `fatal` records a failed sync.
 fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), Fault>) {
     let mut batch: Vec<Waiter> = Vec::new();
@@ -128,8 +128,8 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
             });
         }
     }
-    // The log is closing, so sync once more with `is_last` set. The result can be ignored: nobody waits for this sync,
-    // and `flush` has already reported a failure to `fatal`.
+    // The log is closing, so sync one last time with `is_last` set. The result can be ignored: nobody waits for this
+    // sync, and `flush` has already reported a failure to `fatal`.
     let _ = flush(fatal, || sync(true));
 }
 
@@ -144,7 +144,7 @@ fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<
     result.map_err(|fault| fatal.report(fault))
 }
 
-/// Updates the metrics for one fsync that has served this many waiters.
+/// Updates the metrics for one fsync that served this many waiters.
 fn count(waiters: usize) {
     metrics::LOG_FLUSHES.counter().increment(1);
     metrics::LOG_CALLBACKS.histogram().record(f64::from(u32::try_from(waiters).unwrap_or(u32::MAX)));

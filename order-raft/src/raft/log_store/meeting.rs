@@ -16,7 +16,7 @@ impl LogStore {
     /// has that entry or has purged it. Otherwise it does what a follower does with a snapshot (Raft paper, figure 13).
     ///
     /// # Errors
-    /// [`FaultKind::Diverged`] if the log has committed another entry in that place. Either may be the wrong one.
+    /// [`FaultKind::Diverged`] if the log has committed a different entry at that index. Either may be the wrong one.
     pub(crate) async fn continue_after(&mut self, last: LogId, own: RaftId) -> io::Result<()> {
         if self.bounds().purged.is_some_and(|purged| purged.index >= last.index) {
             return Ok(());
@@ -47,7 +47,7 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// The log id of the entry at `index`; `None` if the log has no such entry. Blocks, which does no harm before Raft
+    /// The log id of the entry at `index`; `None` if the log has no such entry. Blocks, which is harmless before Raft
     /// has started.
     fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
         // A limit of 0 bytes is enough, because `read_disk` always returns the first entry of the range.

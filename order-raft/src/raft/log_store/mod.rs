@@ -1,8 +1,8 @@
 //! Stores the Raft log, the vote, and the committed and purged positions in one RocksDB database.
 //!
-//! A write is readable at once. A flusher thread makes many writes durable with one fsync. Votes and entries are
-//! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
-//! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone. The
+//! A write is readable immediately. A flusher thread makes many writes durable with one fsync. Votes and entries are
+//! acknowledged only after their fsync, and the first failed write, fsync or read terminates the process (see
+//! [`LogStore::open`]). A sync mark beside the database shows on the next start whether anything durable was lost. The
 //! [parent module](super) follows an entry through these steps, and lists the invariants. Start with `append`.
 
 mod database;
@@ -100,13 +100,13 @@ impl LogBounds {
         }
     }
 
-    /// The index of the next entry; `None` if the log is new and may begin anywhere.
+    /// The index of the next entry; `None` if the log is new and may start anywhere.
     fn next(&self) -> Option<u64> {
         self.last.or(self.purged).map(|id| id.index + 1)
     }
 }
 
-/// The part of the log store that is in memory. One mutex guards it, so readers see bounds and entries that match.
+/// The log store's in-memory state. One mutex guards it, so readers see consistent bounds and entries.
 struct LogMemory {
     bounds: LogBounds,
     recent: RecentEntries,
@@ -134,7 +134,7 @@ pub struct LogStore {
     mark_file: Arc<SyncMarkFile>,
     db: Arc<Database>,
     appended: Arc<Notify>,
-    /// Is called with an event for each truncation. Only the clone that Raft uses has it.
+    /// Called with an event for each truncation. Only the clone that Raft uses has it.
     on_event: Option<OnEvent>,
 }
 
@@ -142,8 +142,8 @@ impl LogStore {
     /// Opens the log in the directory `path`, or creates it. Fails if it has lost entries or a vote that were
     /// synced. The sync mark is a file in the parent directory.
     ///
-    /// `on_fatal` is called once, when a write, fsync or read fails. It must end the
-    /// process, because the content of the disk is then unknown. All later operations on the log fail.
+    /// `on_fatal` is called once, when a write, fsync or read fails. It must terminate the process, because the content
+    /// of the disk is then unknown. All later operations on the log fail.
     pub fn open(path: &Path, on_fatal: impl Fn(Fault) + Send + Sync + 'static) -> anyhow::Result<Self> {
         Self::open_with_sync(path, on_fatal, Database::sync)
     }
@@ -163,7 +163,7 @@ impl LogStore {
         let mark = check_complete(&db)?;
         let bounds = find_bounds(&db)?;
         let fatal = Arc::new(Fatal::new(on_fatal));
-        // Opening the database has made all that it found durable.
+        // Opening the database made everything it found durable.
         let mark_file = Arc::new(SyncMarkFile::create(mark, Arc::clone(&fatal), FileWatch::new(&db))?);
         let state = LogMemory { bounds, recent: RecentEntries::default(), committed: None, mark };
         let state = Arc::new(Mutex::new(state));
@@ -200,17 +200,17 @@ impl LogStore {
         Self { on_event: Some(on_event), ..self.clone() }
     }
 
-    /// The owner of the log in the directory `path`; `None` if it cannot be read. Changes no file.
+    /// The owner of the log in the directory `path`; `None` if it cannot be read. Modifies no files.
     pub(crate) fn owner_in(path: &Path) -> Option<LogOwner> {
         Database::open_read_only(path).ok()?.meta_record(OWNER).ok()?
     }
 
-    /// The time since the disk last completed a sync. A working disk does so about once a second, even without trades.
+    /// The time since the disk last completed a sync. A healthy disk does so about once a second, even without trades.
     pub fn unsynced_for(&self) -> Duration {
         self.mark_file.unsynced_for()
     }
 
-    /// How long the disk currently needs for a sync.
+    /// The disk's current fsync latency.
     pub fn sync_time(&self) -> Duration {
         self.mark_file.sync_time()
     }
@@ -238,7 +238,7 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// Stops the replica because its log must not be used, for example because the log turns out to be an old copy.
+    /// Stops the replica because its log must not be used, for example because the log turns out to be a stale copy.
     pub(crate) fn fail(&self, fault: Fault) {
         self.fatal.report(fault);
     }
@@ -288,10 +288,10 @@ impl LogStore {
     pub(crate) async fn flushed(&self) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.flusher.submit(Box::new(move |result| {
-            // Fails if the caller no longer waits.
+            // Fails if the caller is no longer waiting.
             let _ = sender.send(result);
         }));
-        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the Raft log has stopped")))
+        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the Raft log flusher thread has stopped")))
     }
 
     /// Writes a record such as the vote. The record is durable after the next flush.
@@ -331,7 +331,7 @@ impl LogStore {
         }
     }
 
-    /// Reads entries from the database. A failure is fatal, because a replica must not run without a part of its log.
+    /// Reads entries from the database. A failure is fatal, because a replica must not run with an incomplete log.
     fn read_disk(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         self.read_unchecked(range, bytes_max).map_err(|error| self.fatal.report(error.into()))
     }
@@ -366,7 +366,7 @@ impl LogStore {
     }
 
     /// Deletes the files of the entries up to the index `last`, once their purge is durable. If the files were deleted
-    /// earlier, a power failure could undo the purge and leave a log that lacks its first entries.
+    /// earlier, a power failure could undo the purge and leave a log without its first entries.
     fn delete_purged_files(&self, last: u64) {
         let db = Arc::clone(&self.db);
         self.flusher.submit(Box::new(move |durable| {
@@ -401,7 +401,7 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
     let found = SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: bounds.last.or(bounds.purged) };
     let missing = match SyncMark::read(db.path())? {
         Some(mark) => mark.missing_from(&found),
-        // A log that never had a mark is accepted as it is. If the mark was deleted, nothing shows that the log is
+        // A log that never had a mark is accepted as is. If the mark was deleted, nothing shows that the log is
         // complete.
         None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
     };
@@ -462,13 +462,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.fatal.check()?;
-        // This needs no write of its own: the commit index may be lost, because the leader repeats it (figure 2).
-        // Storing it only lets a restarted replica apply entries before it hears from a leader.
+        // This needs no separate write: the commit index may be lost, because the leader resends it (figure 2). Storing
+        // it only lets a restarted replica apply entries before it hears from a leader.
         self.state.lock().committed = committed;
         Ok(())
     }
 
-    /// The last entry known to be committed: the one that still waits in memory to be written, or else the stored one.
+    /// The last entry known to be committed: the pending one in memory, or else the stored one.
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let unwritten = self.state.lock().committed;
         let stored =
@@ -496,7 +496,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if let Some(expected) = expected
                 && expected != index
             {
-                // That is a mistake of the caller, and says nothing about the files.
+                // That is a bug in the caller, and says nothing about the files.
                 return Err(io::Error::other(format!("entry {expected} must be appended next, not entry {index}")));
             }
             expected = Some(index + 1);
@@ -560,7 +560,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         if bounds.last.is_some_and(|last| last.index <= purged.index && last > purged) {
-            // A snapshot replaces uncommitted entries of a later term, so the log's last id goes down. Lower the sync
+            // A snapshot replaces uncommitted entries of a later term, so the log's last id decreases. Lower the sync
             // mark first, or a crash after the purge would leave a log that ends before its mark.
             self.lower_mark(bounds.purged).await?;
         }

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use crate::raft::types::Entry;
 
-/// The limit on the total size of the cached entries, measured in their encoded form.
+/// The limit on the total encoded size of the cached entries.
 const RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 const RECENT_ENTRIES_MAX: usize = 65_536;
 
-/// A cache of the newest log entries, without gaps. Reading from it is cheap, because clones of an entry share its
+/// A contiguous cache of the newest log entries. Reading from it is cheap, because clones of an entry share its
 /// payload.
 #[derive(Debug)]
 pub(super) struct RecentEntries {

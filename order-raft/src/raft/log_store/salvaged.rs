@@ -1,4 +1,4 @@
-//! Reads what is left of a stopped replica's log, for a recovery. Changes no file.
+//! Reads what is left of a stopped replica's log, for a recovery. Modifies no files.
 
 use std::{io, path::Path};
 
@@ -41,7 +41,7 @@ impl SalvagedLog {
         let meta = || -> io::Result<(Option<LogOwner>, Option<LogId>, Option<LogId>)> {
             Ok((db.meta_record(OWNER)?, db.meta_record(PURGED)?, db.meta_record(COMMITTED)?.flatten()))
         };
-        // If these three records are unreadable, note the error and go on. The entries are in other files, and may
+        // If these three records are unreadable, record the error and continue. The entries are in other files, and may
         // still be intact.
         let (owner, purged, committed) = meta().unwrap_or_else(|unreadable| {
             error.get_or_insert(unreadable.into());
@@ -53,7 +53,7 @@ impl SalvagedLog {
             // The end cannot be read. Read entry by entry, past corrupt ones, until the first that does not exist.
             (start..).map_while(|index| db.entry(index).transpose()).flatten().last()
         });
-        // A log that reads without errors can still have lost its end. Only the sync mark shows that.
+        // A log that reads without errors can still have lost its tail. Only the sync mark shows that.
         let error = error.or_else(|| check_complete(&db).err().map(Into::into));
         Ok(Self { db, purged, owner, committed, end: last.map(|entry| entry.log_id).or(purged), error })
     }

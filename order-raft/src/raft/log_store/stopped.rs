@@ -1,5 +1,5 @@
-//! Reads the log of a stopped replica for `bazaar log --data`, without changing a file. An entry that cannot be read is
-//! listed with its error.
+//! Reads the log of a stopped replica for `bazaar log --data`, without modifying any files. An entry that cannot be
+//! read is listed with its error.
 
 use std::{io, path::Path};
 

@@ -1,12 +1,13 @@
 //! The sync mark: a small file beside the log that records how far the log was synced.
 //!
 //! A log that ends in an unreadable record looks the same in two cases. After a power failure, the record was never
-//! acknowledged and can be dropped. After corruption, it may have been acknowledged, and the replica must not vote. Only
-//! information outside the log tells them apart ("Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//! acknowledged and can be dropped. After corruption, it may have been acknowledged, and the replica must not vote.
+//! Only information outside the log tells them apart ("Protocol-Aware Recovery for Consensus-Based Storage", FAST
+//! 2018).
 //!
 //! The mark is written after each sync of the log and before the acknowledgement. So it is never ahead of an intact
 //! log, and it is exact after a process crash. It is synced in the background, because a second fsync would slow down
-//! every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
+//! every trade. After a power failure, it can therefore miss the last [`SYNC_EVERY`] (ADR 0014).
 
 use std::{
     fs::{self, File},
@@ -36,10 +37,10 @@ const FILE_BYTES: usize = 64;
 const CHECKSUM_BYTES: usize = 4;
 /// How often a changed mark is synced.
 const SYNC_EVERY: Duration = Duration::from_millis(100);
-/// How often an unchanged mark is written and synced. This finds a disk that hangs while nobody trades.
+/// How often an unchanged mark is written and synced. This detects a disk that hangs while the cluster is idle.
 const IDLE_SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// How far the log has been synced. A replica whose log lacks this vote or this entry must not vote.
+/// How far the log has been synced. A replica whose log is missing this vote or this entry must not vote.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncMark {
     /// The term of the newest vote.
@@ -56,15 +57,15 @@ impl SyncMark {
         match fs::read(&path) {
             Ok(bytes) => match Self::decode(&bytes) {
                 Some(mark) => Ok(Some(mark)),
-                None => Err(corrupt(log, &format!("{} has a wrong checksum", path.display()))),
+                None => Err(corrupt(log, &format!("{} has an invalid checksum", path.display()))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", path.display()))),
         }
     }
 
-    /// Compares this mark with `found`, the actual end of a log. Returns a description of what that log lacks, or
-    /// `None` if it has everything up to this mark.
+    /// Compares this mark with `found`, the actual end of a log. Returns a description of what is missing, or `None` if
+    /// it has everything up to this mark.
     pub(super) fn missing_from(&self, found: &Self) -> Option<String> {
         // Log ids are ordered by term first, so a shorter log can have the greater id. Compare the indexes as well.
         let index = |mark: &Self| mark.last.map(|id| id.index);
@@ -76,7 +77,7 @@ impl SyncMark {
             Some(format!("it ends with {}, but was synced up to {}", name(found), name(self)))
         } else if found.term < self.term {
             // With an older vote, the replica could vote a second time in a term (Raft paper, section 5.2).
-            Some(format!("its vote is of term {}, but one of term {} was synced", found.term, self.term))
+            Some(format!("its vote is for term {}, but a vote for term {} was synced", found.term, self.term))
         } else {
             None
         }
@@ -94,16 +95,16 @@ impl SyncMark {
         bytes
     }
 
-    /// The reverse of [`Self::encode`]; `None` if the bytes are corrupt.
+    /// The inverse of [`Self::encode`]; `None` if the bytes are corrupt.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (length, record) = bytes.get(CHECKSUM_BYTES..)?.split_first()?;
         let mark: Self = codec::decode(record.get(..usize::from(*length))?).ok()?;
-        // Encoding it again checks the checksum, the length and the padding at once.
+        // Re-encoding verifies the checksum, length and padding in one step.
         if mark.encode() == bytes { Some(mark) } else { None }
     }
 }
 
-/// The open file of the sync mark, with a thread that syncs it in the background. Dropping it ends that thread.
+/// The open sync mark file, with a thread that syncs it in the background. Dropping it stops that thread.
 pub(super) struct SyncMarkFile {
     shared: Arc<MarkFile>,
     _keeps_syncing: mpsc::Sender<()>,
@@ -142,20 +143,20 @@ impl SyncMarkFile {
         Ok(Self { shared, _keeps_syncing: keeps_syncing })
     }
 
-    /// How long a sync currently takes. This is the shorter of the last two, because a single slow one means little.
+    /// The current fsync latency. This is the shorter of the last two, because a single slow one means little.
     pub(super) fn sync_time(&self) -> Duration {
         let [before, last] = *self.shared.sync_times.lock();
         before.min(last)
     }
 
-    /// Records that the log is durable up to `mark`. The file is synced at once only if the mark goes back, or if
+    /// Records that the log is durable up to `mark`. The file is synced immediately only if the mark decreases, or if
     /// `is_last` says that the log is being closed. Otherwise the background thread syncs it.
     pub(super) fn write(&self, mark: SyncMark, is_last: bool) -> io::Result<()> {
         let mut written = self.shared.written.lock();
         self.shared.file.write_all_at(&mark.encode(), 0)?;
         let before = std::mem::replace(&mut *written, mark);
         drop(written);
-        // A lower mark announces a truncation, so it must be durable first. If only the truncation survived a power
+        // A lower mark precedes a truncation, so it must be durable first. If only the truncation survived a power
         // failure, the log would end before its mark and look corrupt.
         if is_last || before.missing_from(&mark).is_some() {
             self.shared.file.sync_data()?;
@@ -170,8 +171,8 @@ impl SyncMarkFile {
 }
 
 impl MarkFile {
-    /// The loop of the background thread. It checks that the log's files still exist. It syncs the mark if the mark
-    /// differs from `synced`, the last synced one, or if the last sync was a second ago. It ends when the sender of
+    /// The background thread's main loop. It checks that the log's files still exist. It syncs the mark if the mark
+    /// differs from `synced`, the last synced one, or if the last sync was a second ago. It exits when the sender of
     /// `dropped` is dropped.
     fn keep_synced(
         &self,

@@ -26,7 +26,7 @@ pub fn log_view(metrics: &RaftMetrics) -> LogView {
     let mut next = start;
     while let Some(first) = ids.get(next) {
         terms.push(position(first));
-        // Terms never fall within a log, so bisection finds the end of this one.
+        // Terms never decrease within a log, so binary search finds the end of this one.
         let mut beyond = end;
         next += 1;
         while next < beyond {
@@ -70,7 +70,7 @@ pub fn entry_view(entry: &Entry, committed: Option<LogId>) -> Result<EntryView, 
     Ok(EntryView { index, term, committed, kind: kind.to_owned(), time, items })
 }
 
-/// A label for an entry: the kind of its operations, or "mixed". An entry without operations only lets holds expire.
+/// A label for an entry: the kind of its operations, or "mixed". An entry without operations only expires holds.
 fn kind(command: &Command) -> &'static str {
     match command.operations.split_first() {
         None => "expiry",
@@ -82,10 +82,10 @@ fn kind(command: &Command) -> &'static str {
 /// Converts an operation to a JSON object, with those of its fields that are set and a description in `text`.
 fn item(operation: &Operation) -> Value {
     let mut item = json!({ "text": text::describe(operation) });
-    // Serde wraps the fields in an object with the name of the variant.
+    // Serde wraps the fields in an object keyed by the variant name.
     let wrapped = json!(operation);
     let fields = wrapped.as_object().and_then(|wrapper| wrapper.values().next()?.as_object());
-    // Leave out fields that are null, and the flag `is_account_implied` unless it is true.
+    // Omit fields that are null, and the flag `is_account_implied` unless it is true.
     let is_set =
         |(name, value): &(&String, &Value)| !value.is_null() && (*name != "is_account_implied" || **value == true);
     for (name, value) in fields.into_iter().flatten().filter(is_set) {

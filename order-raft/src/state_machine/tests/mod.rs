@@ -81,8 +81,9 @@ fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     (directory, state)
 }
 
-/// Like [`open`], for a state that spawned tasks still use when the test returns. The directory is deleted only when the
-/// test's thread ends, after its runtime. RocksDB pauses for a second if it has to close a database without a directory.
+/// Like [`open`], for a state that spawned tasks still use when the test returns. The directory is deleted only when
+/// the test's thread ends, after its runtime. RocksDB pauses for a second if it has to close a database without a
+/// directory.
 pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
     thread_local! {
         static DIRECTORIES: RefCell<Vec<tempfile::TempDir>> = const { RefCell::new(Vec::new()) };

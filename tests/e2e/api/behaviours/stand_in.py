@@ -2,7 +2,7 @@
 
 A proxy in front of a real frontend. It prints its own URL, and serves until it is killed.
 
-It plays a later server, which adds all that "What stable means" in docs/reference/http.md allows:
+It plays a later server, which adds all that "API stability" in docs/reference/http.md allows:
 
 - Every JSON object of a response has the field `later`.
 - Event 2 has the type `stock_audited`, and only the fields that all events have. This holds in lists and in streams.

@@ -142,8 +142,8 @@ impl Shim {
     }
 
     /// Removes what a killed process had not synced. Each file is truncated to a length between its synced length and its end.
-    /// With `with_names`, files that were created or renamed since the last sync of their directory disappear or get their old
-    /// name back: POSIX guarantees no more, although most file systems do.
+    /// With `with_names`, files that were created or renamed since the last sync of their directory disappear or get
+    /// their old name back: POSIX guarantees no more, although most file systems do.
     pub fn cut_power(
         &self,
         process: impl Display + Copy,

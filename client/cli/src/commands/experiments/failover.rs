@@ -1,9 +1,9 @@
 //! `bazaar failover`: takes replicas out of service under load, measures what clients notice, and verifies all data.
 //!
 //! The command runs in *rounds*. In each round, clients trade without retries while one replica, the *victim*, fails
-//! and returns. The result of a round is the pause between two acknowledged trades that contains the election. The
-//! events of the replicas tell which part of that pause each step of the failover took. If there was no election, the
-//! result is the longest pause during the fault.
+//! and rejoins. The result of a round is the pause between two acknowledged trades that contains the election. The
+//! replicas' events break that pause down by failover step. If there was no election, the result is the longest pause
+//! during the fault.
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -50,7 +50,7 @@ use crate::{
 
 /// How long clients run before the fault, and after the victim has caught up.
 const HEALTHY_TIME: Duration = Duration::from_millis(500);
-/// The shortest time for which the victim stays out of service. It stays out longer if trades have not resumed by then.
+/// The victim's minimum downtime. It stays down longer if trades have not resumed by then.
 const DOWNTIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -122,7 +122,7 @@ pub struct FailoverArgs {
     pub cluster: LocalArgs,
 }
 
-/// The results of one round, in which one replica failed and returned.
+/// The results of one round, in which one replica failed and rejoined.
 #[derive(Debug, Serialize)]
 struct Round {
     victim: ReplicaId,
@@ -130,14 +130,14 @@ struct Round {
     leader: ReplicaId,
     /// The leader during the fault. If the victim was a follower, this is normally the same replica as before.
     successor: ReplicaId,
-    /// The pause caused by the fault, and its parts.
+    /// The pause caused by the fault, and its breakdown.
     #[serde(flatten)]
     gap: Gap,
     /// The steps of the election, if there was one.
     steps: Vec<election::Line>,
     /// The longest pause while the victim was out of service. It can have another cause, such as a slow disk.
     longest_pause_ms: f64,
-    /// When the fault began and when the restore of the victim began, in seconds since the start of the round.
+    /// When the fault and the victim's recovery started, in seconds since the start of the round.
     down_s: (f64, f64),
     /// The number of seconds from the fault until the cluster was healthy again.
     away_s: f64,
@@ -151,7 +151,7 @@ struct Round {
 struct FailoverReport {
     how: How,
     rounds: Vec<Round>,
-    /// The median of the pauses of all rounds.
+    /// The median pause across all rounds.
     median_ms: f64,
     /// The longest pause of any round.
     worst_ms: f64,
@@ -162,7 +162,7 @@ struct FailoverReport {
 }
 
 impl Round {
-    /// The row of this round in the table of results. Without an election, the parts of the pause are `-`.
+    /// This round's row in the results table. Without an election, the breakdown columns show `-`.
     fn row(&self) -> ResultRow {
         let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
         ResultRow::default()
@@ -180,13 +180,13 @@ impl Round {
 }
 
 impl FailoverReport {
-    /// The text of an SVG file with two charts of latency over time: one for trades and one for lookups.
+    /// An SVG document with two charts of latency over time: one for trades and one for lookups.
     fn charts(&self) -> String {
         svg_file("Latency over time", &[self.chart(Request::Trade), self.chart(Request::Lookup)])
     }
 
-    /// A chart of the latencies of one type of request. The rounds follow each other on the time axis, and the period
-    /// in which the victim of each round was out of service is shaded.
+    /// A latency chart for one request type. Rounds are consecutive on the time axis, and each victim's downtime is
+    /// shaded.
     fn chart(&self, request: Request) -> Chart {
         let step_s = TIMELINE_STEP.as_secs_f64();
         let mut points = Vec::new();
@@ -198,8 +198,7 @@ impl FailoverReport {
             }
             let label = format!("{} {victim}", if victim == leader { "leader" } else { "follower" });
             periods.push(Period { label, from: round_start_s + from_s, to: round_start_s + to_s });
-            // The next round follows the last lookup. This leaves out the time in which the clients verified their
-            // orders.
+            // The next round starts after the last lookup, which omits the time spent verifying orders.
             if let Some(last_step) = clients.timelines.get(&Request::Lookup).and_then(|steps| steps.keys().last()) {
                 round_start_s += (last_step + 1) as f64 * step_s;
             }
@@ -280,7 +279,7 @@ fn pauses(clients: &LoadReport, fault: RangeInclusive<UnixMs>, failover: Option<
     Some((gap, end - begin))
 }
 
-/// What all rounds of one run of `bazaar failover` share.
+/// State shared by all rounds of a `bazaar failover` run.
 struct Experiment<'a> {
     context: &'a Context,
     args: &'a FailoverArgs,
@@ -292,7 +291,7 @@ struct Experiment<'a> {
 }
 
 impl Experiment<'_> {
-    /// Runs all rounds, and then checks all data of the cluster.
+    /// Runs all rounds, then checks all cluster data.
     async fn run(&self, stocks: Vec<StockName>) -> Result<FailoverReport> {
         let progress = live_line(self.context.printer.format);
         let mut rounds = Vec::new();
@@ -300,7 +299,7 @@ impl Experiment<'_> {
             progress.set_message(format!("round {number} of {}", self.args.rounds));
             rounds.push(self.round(number, stocks.clone()).await?);
         }
-        // The clients have verified their orders after each round, but a later round could have lost them. So check the
+        // The clients verified their orders after each round, but a later round could have lost them. So check the
         // recorded orders of all rounds again, together with all other data.
         progress.set_message("comparing all copies of the data");
         let all_data = check::CheckArgs { records: Some(self.records.clone()), allow_unreachable: false };
@@ -366,7 +365,7 @@ impl Experiment<'_> {
         candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower")
     }
 
-    /// Takes the victim out of service in the way that `--how` selects. Returns the time of the fault.
+    /// Takes the victim out of service as selected by `--how`. Returns the time of the fault.
     async fn inject(&self, victim: &Replica) -> Result<UnixMs> {
         let fault = match self.args.how {
             How::Kill => Verb::Kill,
@@ -377,16 +376,16 @@ impl Experiment<'_> {
                 let others = self.replicas.iter().map(|replica| replica.id).filter(|id| *id != victim.id);
                 let target = others.max().expect("there is a follower");
                 let at = election::now();
-                victim.transfer(target).await.context("cannot transfer the leadership")?;
+                victim.transfer(target).await.context("cannot transfer leadership")?;
                 return Ok(at);
             }
         };
         Ok(self.guard.inject(victim.id, fault).await?.at)
     }
 
-    /// Returns the failover that followed the fault of `victim` at the time `since`, or `None` if the leader is unchanged.
+    /// Returns the failover that followed the fault of `victim` at `since`, or `None` if the leader is unchanged.
     async fn failover(&self, victim: ReplicaId, since: UnixMs) -> Result<Option<Failover>> {
-        // After a transfer, the victim still runs, and knows why there was an election.
+        // After a transfer, the victim is still running and knows why there was an election.
         let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
         let observers: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
         match election::aftermath(&observers, self.replicas.len(), since).await {

@@ -26,8 +26,8 @@
 //!
 //! - Orders are permanent. So an experiment trades temporary stocks, or stocks that the user has selected with a flag.
 //!   Before it trades any others, it asks on a terminal, and warns elsewhere.
-//! - An experiment removes the stocks that it has added, even after an error or Ctrl-C.
-//! - An experiment restores the replicas that it has taken out of service, even after an error or Ctrl-C.
+//! - An experiment removes the stocks it added, even after an error or Ctrl-C.
+//! - An experiment restores the replicas it took out of service, even after an error or Ctrl-C.
 //!
 //! If a removal or a restore fails, the experiment prints the command to retry it.
 //!

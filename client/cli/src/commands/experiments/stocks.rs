@@ -1,6 +1,6 @@
 //! Chooses the stocks that an experiment uses.
 //!
-//! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds stocks of its own and
+//! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds temporary stocks and
 //! removes them afterwards, or it asks before it trades the user's stocks.
 
 use std::time::Duration;
@@ -30,12 +30,11 @@ use crate::{
     },
 };
 
-/// The name of each stock that an experiment adds begins with this text. Random hexadecimal digits follow, so that
-/// concurrent experiments use different stocks.
+/// The name prefix of temporary stocks. A random hex suffix keeps concurrent experiments from colliding.
 const PREFIX: &str = "demo-";
 const RANDOM_DIGITS: usize = 6;
-/// The number of units of a stock that an experiment adds. Experiments buy about as much as they sell, so the stock
-/// does not run out.
+/// The initial quantity of a temporary stock. Experiments buy about as much as they sell, so the stock does not run
+/// out.
 const QUANTITY: u64 = 1_000_000_000;
 /// How long to retry adding or removing a stock. This is long enough to outlast a normal failover.
 const RETRY_BUDGET: Duration = Duration::from_secs(3);
@@ -49,18 +48,19 @@ pub struct StockArgs {
     /// Use all existing stocks, without asking. Those that restrict sellers or accounts are not traded.
     #[arg(long)]
     all_stocks: bool,
-    /// Use temporary stocks for this run, or fail if they cannot be added. Needs the same access as 'bazaar stocks add'.
+    /// Use temporary stocks for this run, or fail if they cannot be added. Needs the same access as 'bazaar stocks
+    /// add'.
     #[arg(long)]
     own_stocks: bool,
 }
 
-/// Which stocks an experiment uses if the user gives none of the flags in [`StockArgs`].
+/// Which stocks an experiment uses if the user passes none of the flags in [`StockArgs`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Policy {
-    /// The experiment adds one stock of its own, and fails if it cannot.
+    /// The experiment adds one temporary stock, or fails.
     Own,
-    /// The experiment adds ten stocks of its own. If it lacks the access for that, for example because it knows only
-    /// the URL of a frontend, it asks whether it may trade the existing stocks.
+    /// The experiment adds ten temporary stocks. If it lacks access, for example because it knows only a frontend URL,
+    /// it asks whether it may trade the existing stocks.
     OwnOrAsk,
     /// The experiment asks whether it may trade the existing stocks.
     Ask,
@@ -76,7 +76,7 @@ impl Policy {
     }
 }
 
-/// What an experiment needs in order to choose its stocks.
+/// What an experiment needs to choose its stocks.
 pub(super) struct Needs<'a> {
     pub policy: Policy,
     /// Another frontend that the experiment uses. Stocks are added only if it belongs to the same cluster.
@@ -121,7 +121,7 @@ impl StockArgs {
         experiment(existing).await
     }
 
-    /// Fails if a stock that the user has named with `--stock` is not among the `listed` ones, or cannot be used.
+    /// Fails if a stock passed to `--stock` is not among the `listed` ones, or cannot be used.
     fn check_named_stocks(&self, listed: &[StockView], policy: Policy) -> Result<()> {
         let find = |name: &StockName| listed.iter().find(|stock| stock.name == *name);
         if let Some(name) = self.stock.iter().find(|name| find(name).is_none()) {
@@ -174,7 +174,7 @@ impl StockArgs {
 
 /// The names of the `listed` stocks that an experiment can use. Fails if there are none.
 fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<StockName>> {
-    // Leave out the stocks that another experiment has added, because it may remove them during this run.
+    // Skip other experiments' temporary stocks, which may be removed during this run.
     listed.retain(|stock| !is_own_stock(&stock.name));
     ensure!(!listed.is_empty(), "there are no stocks; add one with {}", hint::quoted("stocks add"));
     listed.retain(|stock| policy.can_use(stock));
@@ -182,7 +182,7 @@ fn usable_stocks(mut listed: Vec<StockView>, policy: Policy) -> Result<Vec<Stock
     Ok(listed.iter().map(|stock| stock.name).collect())
 }
 
-/// Whether a name has the form that experiments give to the stocks that they add, such as `demo-3fa91c`.
+/// Whether a name looks like that of a temporary stock, such as `demo-3fa91c`.
 fn is_own_stock(name: &StockName) -> bool {
     let digits = name.as_str().strip_prefix(PREFIX).unwrap_or_default();
     digits.len() == RANDOM_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
@@ -213,7 +213,7 @@ async fn ask(context: &Context, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// The stocks that an experiment has added for itself. The experiment must call [`Self::remove`] at its end.
+/// An experiment's temporary stocks. The experiment must call [`Self::remove`] when it ends.
 struct OwnStocks<'a> {
     context: &'a Context,
     catalog: Address,
@@ -243,8 +243,7 @@ impl<'a> OwnStocks<'a> {
         Ok(own)
     }
 
-    /// Lists `count` new stocks, one after the other, and notes their names for the removal. Fails at the first error
-    /// or signal.
+    /// Adds `count` stocks sequentially and records their names for cleanup. Fails on the first error or signal.
     async fn list(&mut self, count: usize) -> Result<()> {
         let mut signals = Signals::handle()?;
         for _ in 0..count {
@@ -257,8 +256,8 @@ impl<'a> OwnStocks<'a> {
                 self.names.push(name);
             }
             result.with_context(|| format!("catalog at {}", self.catalog))?;
-            // Look for a signal only between requests. If a signal cancelled a request in flight, the removal of the
-            // stock could arrive before that request, and the stock would stay.
+            // Check for signals only between requests. If a signal cancelled a request in flight, the removal could
+            // overtake it and leak the stock.
             ensure!(signals.next().now_or_never().is_none(), CliError::new(Exit::Interrupted, "interrupted"));
         }
         Ok(())
@@ -280,7 +279,7 @@ impl<'a> OwnStocks<'a> {
         }
     }
 
-    /// Sends a change of one stock to the catalog, and retries it for up to [`RETRY_BUDGET`].
+    /// Sends a stock change to the catalog, retrying for up to [`RETRY_BUDGET`].
     async fn change(&self, name: StockName, change: ListingChange) -> Attempted<Reply<StockChange>> {
         let listing = Listing::new(new_key(), name, change);
         let caller = self.context.frontend.caller();

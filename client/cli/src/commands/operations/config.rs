@@ -71,13 +71,13 @@ pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
     let mut skipped = Vec::new();
     if names.is_empty() {
         skipped = on_other_machines(&config, &context.config_path());
-        // Check all processes of the configuration, with one frontend.
+        // Check all configured processes, with one frontend.
         names = processes(&config, 1);
         names.retain(|name| !skipped.contains(name));
     }
     let servers = Server::check_all(&names, &config, &context.config_path(), None).await?;
     if let Some(auth) = config_of_servers(&context.config_path()).and_then(|config| config.auth) {
-        check_file(&auth).map_err(|error| anyhow!("{error:#}; the servers start, but skip the faulty tokens"))?;
+        check_file(&auth).map_err(|error| anyhow!("{error:#}; the servers start, but skip the invalid tokens"))?;
     }
     let listeners = servers.into_iter().flat_map(|server| server.listeners).collect();
     context.printer.print(&ConfigReport { config: context.config_path(), listeners, skipped });
@@ -93,7 +93,7 @@ fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
     let is_one_machine = config.replicas.iter().all(|replica| replica.service.host() == config.catalog.service.host());
     // This is the operator's machine if it has the operator's certificate, but no server certificate.
     let is_operator = here.is_empty() && has_certificate("operator");
-    // If all processes share one machine, or no certificate is found at all, a missing certificate is a mistake. Then
+    // If all processes share one machine, or no certificate is found at all, a missing certificate is an error. Then
     // no process is skipped, so that the check reports it.
     if !is_operator && (is_one_machine || here.is_empty()) { Vec::new() } else { elsewhere }
 }

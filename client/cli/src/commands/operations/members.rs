@@ -128,8 +128,8 @@ impl Report for Changed {
 /// Runs a subcommand of `bazaar members`.
 pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // List the members even before a change. This fails at once if no replica responds or access is denied, whereas the
-    // change would first wait for a leader.
+    // List the members even before a change. This fails immediately if no replica responds or access is denied, whereas
+    // the change would first wait for a leader.
     let listed = cluster.list().await?;
     if !matches!(args.command, MembersCommand::List) {
         context.must_match_url().await?;
@@ -176,7 +176,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     Ok(())
 }
 
-/// Does the same as `bazaar members replace ID`. The replica must already run with an empty data directory.
+/// Does the same as `bazaar members replace ID`. The replica must already be running with an empty data directory.
 pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
     run(context, MembersArgs { command: MembersCommand::Replace { id } }).await
 }
@@ -185,7 +185,7 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// majority without it, and the user may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // List the members only to fail at once if no replica responds or access is denied. The next request would first
+    // List the members only to fail fast if no replica responds or access is denied. The next request would first
     // wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
@@ -198,7 +198,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     checked.map(drop).with_context(|| format!("cannot stop replica {id}"))
 }
 
-/// The replicas of the configuration, with the requests that read and change their membership.
+/// The configured replicas, with the requests that read and change their membership.
 struct Cluster {
     config: ClusterConfig,
     replicas: Vec<Replica>,
@@ -222,7 +222,7 @@ impl Cluster {
         let responses = join_all(self.replicas.iter().map(Replica::members)).await;
         must_be_permitted(&responses)?;
         if let Some(members) = responses.into_iter().flatten().next() {
-            // This replica names the last leader that it knew, but no leader responded. So show no leader.
+            // This replica reports its last known leader, but no leader responded. So show no leader.
             return Ok(Members { leader: None, ..members });
         }
         bail!(CliError::new(Exit::Unavailable, format!("no replica responds; see {}", hint::quoted("status"))))
@@ -256,7 +256,7 @@ impl Cluster {
         Ok((config, replica))
     }
 
-    /// Whether the running replica `id` is a voter with the data directory that it has now. A replica that has lost its
+    /// Whether the running replica `id` is a voter with its current data directory. A replica that has lost its
     /// disk keeps its number, but is a new incarnation, which the cluster does not know as a voter.
     async fn votes_with_its_data(&self, id: ReplicaId) -> Result<bool> {
         let (_, replica) = self.configured(id)?;
@@ -281,7 +281,7 @@ impl Cluster {
             let why = format!("replica {id} does not respond ({failure}); start it with an empty data directory first");
             CliError::caused_by(&failure, why)
         })?;
-        // If the replica is a learner, an earlier replacement was interrupted, and this one continues it.
+        // If the replica is a learner, an earlier replacement was interrupted, and this one resumes it.
         if health.has_no_data() || health.role == Role::Learner {
             return Ok(());
         }

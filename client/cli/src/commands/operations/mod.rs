@@ -8,7 +8,7 @@
 //! - **Repairing.** [`members`] adds, removes and replaces replicas. [`backup`] saves and restores the data.
 //!
 //! Most of these commands talk directly to the replicas, at the addresses in the configuration. So they also work while
-//! no frontend runs.
+//! no frontend is running.
 
 pub mod backup;
 pub mod certs;

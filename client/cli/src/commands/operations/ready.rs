@@ -62,7 +62,7 @@ pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     };
     let goal = if args.live { Goal::Live } else { Goal::Ready };
     wait(context, &process, goal, Duration::from_secs(args.wait_s)).await?;
-    // The check has passed, so `ready` is true. With `--live`, readiness was not checked and is left empty.
+    // The check passed, so `ready` is true. With `--live`, readiness was not checked and is left empty.
     context.printer.print(&ReadyReport { url: process.url().to_owned(), ready: (!args.live).then_some(true) });
     Ok(())
 }
@@ -75,7 +75,7 @@ pub(super) enum Goal {
 }
 
 /// Polls until a process at one of the URLs of `process` has reached the `goal`. It asks at least once, even if
-/// `timeout` is zero. Denied access fails at once.
+/// `timeout` is zero. Denied access fails immediately.
 pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, timeout: Duration) -> Result<()> {
     let state = match goal {
         Goal::Live => "live",
@@ -91,7 +91,7 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
                 }
                 .map_err(Failure::from)
             };
-            // Choosing among several frontends has its own time limit.
+            // Choosing among several frontends has its own timeout.
             process.choose().await;
             let answer = tokio::time::timeout(LOOK_TIMEOUT, ask).await.unwrap_or(Err(Failure::Timeout));
             let Err(failure) = answer else { return Ok(()) };

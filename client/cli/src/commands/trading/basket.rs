@@ -115,7 +115,7 @@ struct NewArgs {
     /// Read the lines from a text file, or '-' for stdin. Names need no quotes there.
     #[arg(long)]
     file: Option<PathBuf>,
-    /// Reserve the quantities and prices for this long, at most a week, instead of buying at once.
+    /// Reserve the quantities and prices for this long, at most a week, instead of buying immediately.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(HOLD_SECONDS_MAX)))]
     hold_seconds: Option<u32>,
     /// The account that buys and sells.
@@ -215,7 +215,7 @@ pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     }
 }
 
-/// Runs `bazaar basket new`: trades the lines at once, or with `--hold-seconds` reserves them.
+/// Runs `bazaar basket new`: trades the lines immediately, or with `--hold-seconds` reserves them.
 async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let NewArgs { words, file, hold_seconds, account, reference, key } = args;
     // `numbers` has the line number of each line in the user's input, for error messages.
@@ -227,7 +227,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
 }
 
-/// Runs `bazaar basket change`: gives a hold other lines, a new deadline, or both.
+/// Runs `bazaar basket change`: changes a hold's lines, deadline or both.
 async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     let ChangeArgs { basket: SettleArgs { id, key }, words, file, hold_seconds } = args;
     let has_lines = file.is_some() || !words.is_empty();
@@ -244,7 +244,7 @@ async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
 /// Runs `bazaar basket return`: returns some or all lines of a confirmed basket.
 async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let ReturnArgs { basket: SettleArgs { id, key }, lines, no_restock } = args;
-    // `Change` holds the idempotency key, and names that key in the error if the outcome is unknown.
+    // `Change` holds the idempotency key and includes it in the error if the outcome is unknown.
     let change = Change::new(key);
     // A request without `lines` returns all that is left of the basket.
     let lines = Some(lines).filter(|lines| !lines.is_empty());
@@ -252,19 +252,19 @@ async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
     let request = context.frontend.return_basket(&change.key, id, &body);
     let sent = change.send_to_frontend(context, request).await;
-    // `name_lines` prints why each line was rejected. Its two lists are empty, because a return names lines only by
-    // their index, so there are no line numbers or stock names to add.
+    // `name_lines` prints why each line was rejected. Its two lists are empty, because a return identifies lines only
+    // by their index, so there are no line numbers or stock names to add.
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
-/// Turns a value that has failed validation into a usage error with the same message.
+/// Converts a validation error into a usage error with the same message.
 fn usage(InvalidValue(message): InvalidValue) -> CliError {
     CliError::new(Exit::Usage, message)
 }
 
-/// Prints why each rejected line of a basket has failed, and adds the names of their stocks to the error.
+/// Prints why each rejected basket line failed and adds the stock names to the error.
 ///
-/// The server names a line only by its index. `lines` are the lines that the command has sent, and `numbers` are their
+/// The server identifies a line only by its index. `lines` are the lines that the command sent, and `numbers` are their
 /// line numbers in the user's input. Both are empty for a command that sends no lines.
 fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: &[LineBody]) -> CliError {
     for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -297,7 +297,7 @@ fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Ve
 /// Parses the lines of a basket, skipping blank ones. Returns two lists of equal length: the line numbers in the text,
 /// counted from 1, and the parsed lines.
 fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
-    // Some editors begin a file with a byte order mark (U+FEFF), which is skipped.
+    // Skip the byte order mark (U+FEFF) that some editors write.
     let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
         Ok(line) => Ok((number, line)),
@@ -335,7 +335,7 @@ async fn settle(
     request: impl Future<Output = Result<Reply<BasketView>, stock_bazaar::Error>>,
 ) -> Result<()> {
     let sent = change.send_to_frontend(context, request).await;
-    // The two lists are empty, because this request has no lines whose numbers or stocks the error could name.
+    // Both lists are empty because this request has no lines.
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
@@ -353,13 +353,13 @@ impl Report for BasketReturn {
 
 impl Report for Changed<'_, BasketReturn> {
     fn to_text(&self, colour: bool) -> String {
-        self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed now)" } else { "" }
+        self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed)" } else { "" }
     }
 }
 
 impl Report for Changed<'_, BasketView> {
     fn to_text(&self, colour: bool) -> String {
-        let note = if self.replayed { " (used before; this is the basket as it is now)" } else { "" };
+        let note = if self.replayed { " (used before; this is the basket's current state)" } else { "" };
         format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
     }
 }
@@ -386,7 +386,7 @@ impl Report for BasketView {
 #[derive(Serialize)]
 struct HoldsReport {
     holds: Vec<BasketView>,
-    /// The value of `--after` that continues the list, or `None` if the list is complete.
+    /// The `--after` value for the next page, or `None` if the list is complete.
     next_after: Option<u64>,
 }
 
@@ -420,7 +420,7 @@ impl Report for CancelReport {
     }
 }
 
-/// Cancels all open holds that match the filters in `args`, page by page, and prints how many it has cancelled.
+/// Cancels all open holds that match the filters in `args`, page by page, and prints the count.
 async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     let frontend = &context.frontend;
     let mut report = CancelReport { cancelled: 0 };

@@ -1,7 +1,7 @@
 //! Sends a write, such as a trade, so that the user can always retry it safely.
 //!
-//! After a timeout or Ctrl-C, nobody knows whether the write has happened. The error then names the request's
-//! idempotency key. A second command with that key makes the change at most once.
+//! After a timeout or Ctrl-C, the outcome of a write is unknown, so the error includes the idempotency key. Retrying
+//! with that key applies the change at most once.
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{Attempt, ErrorKind};
@@ -23,7 +23,7 @@ use crate::{
 /// One write that a command sends: a trade, a basket, a return or a stock change.
 pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
-    /// If the user gave the key, an earlier command may already have sent this request.
+    /// If the user supplied the key, an earlier command may already have sent this request.
     attempt: Attempt,
 }
 
@@ -32,19 +32,19 @@ pub(crate) struct Change {
 pub(crate) struct Changed<'a, T> {
     #[serde(flatten)]
     pub(crate) data: &'a T,
-    /// Whether an earlier request with the same key has already made this change.
+    /// Whether an earlier request with the same key already applied this change.
     pub(crate) replayed: bool,
     cluster_id: &'a Option<String>,
 }
 
 impl Change {
-    /// Begins a write with the user's key, or with a new one if the user gave none.
+    /// Starts a write with the user's key, or with a generated one.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
         Self { attempt: Attempt::retry_if(key.is_some()), key: key.unwrap_or_else(new_key) }
     }
 
     /// Waits for the response to `request`, which goes to the process at `url`. A signal such as Ctrl-C ends the wait.
-    /// If the outcome is unknown, the error names the key for a retry. `explain` turns a failure into a message.
+    /// If the outcome is unknown, the error includes the key for a retry. `explain` turns a failure into a message.
     pub(crate) async fn send<T>(
         &self,
         printer: Printer,
@@ -53,8 +53,7 @@ impl Change {
         request: impl Future<Output = Result<T, impl Into<Failure>>>,
         explain: fn(&str, &Failure) -> String,
     ) -> Result<T, CliError> {
-        // Put the key into the note about the wait, because a command that hangs may be killed before it prints an
-        // error.
+        // Include the key in the "waiting" note, because a hung command may be killed before it prints an error.
         let awaited = format!("a response from {url} (key {})", self.key);
         tokio::select! {
             biased;
@@ -83,8 +82,8 @@ impl Change {
         self.check_printed()
     }
 
-    /// Fails if the result could not be written to stdout. The error says that the request has succeeded,
-    /// because the exit code alone would suggest that nothing has happened.
+    /// Fails if the result could not be written to stdout. The error says that the request succeeded, because the exit
+    /// code alone would suggest that nothing happened.
     pub(crate) fn check_printed(&self) -> Result<()> {
         if output::failure().is_some() {
             bail!(self.error(Exit::Failed, "the request succeeded, but its result was not written"));
@@ -93,7 +92,7 @@ impl Change {
     }
 
     /// Builds the error for a failed write. If the write may have happened anyway, the error says to retry with the
-    /// same key. If it was rejected under a key that the user gave, the error usually suggests a new key.
+    /// same key. If it was rejected under a user-supplied key, the error usually suggests a new key.
     fn failed(&self, failure: &Failure, explanation: &str) -> CliError {
         if !failure.leaves_trade_unknown(self.attempt) {
             // A rejection is stored under its key, so the same key would be rejected again. The hint is left out if the
@@ -102,12 +101,12 @@ impl Change {
                 [ErrorKind::KeyReused, ErrorKind::HoldExpired, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed];
             let is_stored =
                 self.attempt == Attempt::MaybeRetry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
-            let hint = if is_stored { "; use a new --key for another try" } else { "" };
+            let hint = if is_stored { "; use a new --key to try again" } else { "" };
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }
         let what = match failure {
-            // The usual explanations of these failures suggest a next step, such as a retry, which is unsafe without the
-            // key.
+            // The usual explanations of these failures suggest a next step, such as a retry, which is unsafe without
+            // the key.
             Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => error.reason().to_owned(),
             Failure::Api(error) => format!("outcome unknown: {}", error.reason()),
             Failure::Broken(_) | Failure::Foreign { .. } | Failure::Timeout => format!("outcome unknown: {failure}"),
@@ -118,10 +117,9 @@ impl Change {
         error
     }
 
-    /// An error that says `what` has happened, and how to retry with the same key.
+    /// An error that says `what` happened and how to retry with the same key.
     fn error(&self, exit: Exit, what: &str) -> CliError {
-        // Quote the key so that a shell reads it unchanged. A key that begins with `-` follows `=`, so that it is not
-        // taken for a flag.
+        // Shell-quote the key. A key that starts with `-` is attached with `=` so that it is not parsed as a flag.
         let key = self.key.as_str().replace('\'', r"'\''");
         let separator = if key.starts_with('-') { '=' } else { ' ' };
         let mut error = CliError::new(exit, format!("{what}; retry safely with --key{separator}'{key}'"));

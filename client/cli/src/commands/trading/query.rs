@@ -43,7 +43,7 @@ pub struct QueryArgs {
 struct QueryReport {
     stock: StockView,
     cache: CacheCounts,
-    /// Whether the values in the last response may be outdated.
+    /// Whether the values in the last response may be stale.
     stale: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<Repeated>,

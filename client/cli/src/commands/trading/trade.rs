@@ -49,8 +49,8 @@ pub struct TradeArgs {
     /// Number of sequential trades.
     #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
     pub repeat: u64,
-    /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key are applied once [default: a new key for
-    /// each trade].
+    /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key are applied once [default: a new
+    /// key for each trade].
     #[arg(long)]
     pub key: Option<IdempotencyKey>,
     /// Reject a buy at a higher price, or a sell at a lower one.
@@ -90,9 +90,9 @@ pub struct ReturnArgs {
     key: Option<IdempotencyKey>,
 }
 
-/// Parses the quantity of a trade. The error names the valid range.
+/// Parses the quantity of a trade. The error states the valid range.
 pub(super) fn parse_quantity(text: &str) -> Result<Quantity, String> {
-    // Text that is not a number becomes 0. That is an invalid quantity too, so both get the same error.
+    // Non-numeric input becomes 0. That is an invalid quantity too, so both get the same error.
     Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
 }
 
@@ -102,11 +102,11 @@ struct TradeReport {
     /// The last order. Its fields are at the top level of the JSON output, where scripts read the key and the price.
     #[serde(flatten)]
     order: OrderView,
-    /// The cluster that the number of the last order belongs to.
+    /// The cluster that issued the last order number.
     cluster_id: Option<String>,
     first: OrderView,
     last: OrderView,
-    /// The number of trades that made a new order.
+    /// The number of trades that created a new order.
     accepted: u64,
     /// The number of trades that returned an existing order, because their key had been used before.
     replayed: u64,
@@ -120,8 +120,8 @@ impl Report for TradeReport {
     }
 }
 
-/// Describes an order in one line, such as `order 7: bought 3 GameStart at 15.99, key K`. `is_replay` adds that an
-/// earlier request made this order.
+/// Describes an order in one line, such as `order 7: bought 3 GameStart at 15.99, key K`. `is_replay` notes that an
+/// earlier request created this order.
 fn line(order: &OrderView, is_replay: bool) -> String {
     let OrderView { number, name, side, quantity, price, key, .. } = order;
     let done = match side {
@@ -129,7 +129,7 @@ fn line(order: &OrderView, is_replay: bool) -> String {
         Side::Sell if order.returns.is_some() => "returned",
         Side::Sell => "sold",
     };
-    let note = if is_replay { " (used before; this is the order from then)" } else { "" };
+    let note = if is_replay { " (used before; this is the original order)" } else { "" };
     let of = order.returns.map_or_else(String::new, |number| format!(" of order {number}"));
     let account = order.account.as_ref().map_or_else(String::new, |account| format!(", account {account}"));
     let restock = if order.restock == Some(false) { ", not restocked" } else { "" };

@@ -9,8 +9,8 @@ const DELIMITERS: [u8; 4] = *b"|\t;,";
 /// The maximum number of column names that an error message lists.
 const COLUMNS_SHOWN_MAX: usize = 8;
 
-/// Splits a CSV file into stocks that are not validated yet, and also returns the names of the ignored columns. The
-/// delimiter is detected from the header. `renamed` pairs fields with the names that their columns have in this file.
+/// Splits a CSV file into unvalidated stocks, and also returns the names of the ignored columns. The delimiter is
+/// detected from the header. `renamed` maps fields to their column names in this file.
 pub(super) fn entries(
     text: &str,
     renamed: &[(String, String)],
@@ -42,15 +42,15 @@ pub(super) fn entries(
     let reader = |delimiter| {
         ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(rest.as_bytes())
     };
-    // Choose the delimiter that finds the most known columns in the header. In a tie, choose the one that finds the
-    // most columns at all, so that an error message lists them separately.
+    // Choose the delimiter that finds the most known columns in the header. On a tie, choose the one that finds the
+    // most columns overall, so that an error message lists them separately.
     let delimiter = DELIMITERS.into_iter().max_by_key(|delimiter| {
         let header = reader(*delimiter).headers().cloned().unwrap_or_default();
         (header.iter().filter(|cell| names.map(simplified).contains(&simplified(cell))).count(), header.len())
     });
     let delimiter = delimiter.expect("there are delimiters");
-    // An import sets the units on hand. If the file has a column `on_hand`, use that one: its column `quantity` then
-    // counts only the units that are not held.
+    // An import sets the units on hand. If the file has an `on_hand` column, use it: the `quantity` column then counts
+    // only the units that are not held.
     let has_on_hand =
         reader(delimiter).headers().is_ok_and(|header| header.iter().any(|cell| simplified(cell) == "onhand"));
     if has_on_hand && renamed.iter().all(|(field, _)| field != "quantity") {
@@ -63,7 +63,7 @@ pub(super) fn entries(
     let mut row = StringRecord::new();
     let mut start = 0;
     while reader.read_record(&mut row).map_err(|error| ConfigError(error.to_string()))? {
-        // Work out `at`, the line number of this row. The reader skips empty lines, so they are counted here.
+        // Compute `at`, the line number of this row. The reader skips empty lines, so they are counted here.
         let consumed = &rest[start..reader.position().byte() as usize];
         let source = consumed.trim_start_matches('\n');
         let at = line + consumed.len() - source.len();
@@ -82,7 +82,7 @@ pub(super) fn entries(
                 header =
                     Some(Header::parse(&row, names, purpose).map_err(|why| ConfigError(format!("line {at}: {why}")))?)
             }
-            // Even a surplus empty value is a fault: a decimal comma without quotes may have shifted the others.
+            // Even an extra empty value is an error: an unquoted decimal comma may have shifted the others.
             Some(Header { width, .. }) if row.len() != *width => {
                 faults.add(at, format!("expected {width} values to match the header, got {}", row.len()));
             }
@@ -92,7 +92,7 @@ pub(super) fn entries(
                     name: name.into(),
                     value: trimmed(&row[column]).into(),
                 };
-                // An empty cell is treated as if the field were not given.
+                // An empty cell counts as an omitted field.
                 let fields = fields.iter().map(field).filter(|field| !field.value.is_empty()).collect();
                 entries.push(RawStock { line: at, fields });
             }
@@ -102,7 +102,7 @@ pub(super) fn entries(
 }
 
 /// Whether each quoted value in `source` follows RFC 4180. The csv crate accepts any input: it would read `"1"5` as 15,
-/// and take all rows after an unclosed quote as part of one value.
+/// and treat all rows after an unclosed quote as part of one value.
 fn is_quoted_correctly(mut source: &str, row: &StringRecord) -> bool {
     for cell in row {
         // Write the cell back as CSV, and check that the source has exactly that text. Then skip the delimiter.
@@ -118,12 +118,12 @@ fn trimmed(cell: &str) -> &str {
     cell.trim().strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(cell.trim())
 }
 
-/// Reduces the name of a column to lower case without separators, so that `Max Quantity` matches `max_quantity`.
+/// Normalizes a column name to lower case without separators, so that `Max Quantity` matches `max_quantity`.
 fn simplified(column: &str) -> String {
     trimmed(column).to_lowercase().replace([' ', '_', '-', '.'], "")
 }
 
-/// What the first row of a CSV file says about its columns.
+/// The column layout from a CSV header row.
 struct Header {
     width: usize,
     /// Each field that the file has, with its column.
@@ -151,13 +151,13 @@ impl Header {
                 // `--column FIELD=` says that the file has no column for this field.
                 _ if is_optional && name.is_empty() => {}
                 [column] => fields.push((field, column)),
-                // An optional field may be absent, unless the user has named a column for it.
+                // An optional field may be absent, unless the user specified a column for it.
                 [] if is_optional && name == field && !(field == "max_quantity" && has_stray_maximum) => {}
                 [] => missing.push(name),
                 _ => return Err(format!("the header has {} columns for {field}; keep one", columns.len())),
             }
         }
-        // A file with nothing but names would change nothing.
+        // A file with only names would be a no-op.
         if missing.is_empty() && fields.len() == 1 {
             missing.push("a price, a quantity or a rule");
         }
@@ -177,7 +177,7 @@ impl Header {
             ["max_quantity"] => "import with --column max_quantity=COLUMN, or with --column max_quantity= for none",
             _ => "add or rename columns, or import with --column FIELD=COLUMN",
         };
-        Err(format!("the header lacks {} (other columns: {others}); {next}", missing.join(" and ")))
+        Err(format!("the header is missing {} (other columns: {others}); {next}", missing.join(" and ")))
     }
 }
 
@@ -196,7 +196,10 @@ mod tests {
         let shown = named[..COLUMNS_SHOWN_MAX].join(", ");
         for (count, end) in [(COLUMNS_SHOWN_MAX, ""), (COLUMNS_SHOWN_MAX + 1, ", ...")] {
             let error = parse(&["name", "price"], count).unwrap_err();
-            assert!(error.starts_with(&format!("the header lacks quantity (other columns: {shown}{end})")), "{error}");
+            assert!(
+                error.starts_with(&format!("the header is missing quantity (other columns: {shown}{end})")),
+                "{error}"
+            );
         }
         assert_eq!(parse(&["name", "price", "quantity"], others.len()), Ok(named));
     }

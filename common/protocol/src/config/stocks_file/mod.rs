@@ -29,15 +29,15 @@ use toml::de::{DeTable, DeValue};
 
 use crate::config::{ConfigError, toml_error};
 
-/// The fields that a file can give for a stock.
+/// The fields that a file can specify for a stock.
 pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
 /// The maximum number of faults that one error message lists.
 const FAULTS_SHOWN_MAX: usize = 6;
 /// The maximum number of characters of a value that a message quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
-/// Parses and validates a stocks file. The keys of the listings depend only on the names, so a catalog that starts
-/// again with an empty data directory does not list the stocks twice.
+/// Parses and validates a stocks file. The listing keys depend only on the names, so a catalog that restarts with an
+/// empty data directory does not list the stocks twice.
 ///
 /// # Errors
 /// The error lists the first faults with their line numbers. Anything that [`import_stocks`] would only mention in a
@@ -58,7 +58,7 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     Ok(import.stocks.iter().map(listing).collect())
 }
 
-/// Why a file is read, which decides the fields that it must have.
+/// Why a file is read, which determines the required fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// The file adds new stocks, so each needs a name, a price and a quantity.
@@ -105,8 +105,8 @@ pub struct Import {
     pub notes: Vec<String>,
 }
 
-/// Like [`parse_stocks`], for a file that another application exported: it may have other columns and another encoding.
-/// `renamed` pairs some of the [`FIELDS`] with the names of their columns.
+/// Like [`parse_stocks`], for a file exported by another application: it may have other columns and another encoding.
+/// `renamed` maps some of the [`FIELDS`] to column names.
 pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose) -> Result<Import, ConfigError> {
     let text = decode(file);
     if text.contains('\0') {
@@ -128,7 +128,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
         let mut notes = Vec::new();
         if !ignored.is_empty() {
             notes.push(format!("ignored columns: {}", ignored.join(", ")));
-            // Shops export rows that are not articles, such as further pictures or the parent of several variants.
+            // Shops export rows that are not products, such as extra images or the parent of several variants.
             // Those have at most a name, so remove them, and say so in a note.
             let others = entries.extract_if(.., |entry| entry.fields.iter().all(|field| field.name == "name"));
             let lines: Vec<String> = others.map(|entry| entry.line.to_string()).collect();
@@ -143,7 +143,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     for entry in &entries {
         let Some(row) = entry.row(purpose, &mut faults) else { continue };
         if let Some(earlier) = lines.insert(row.name, entry.line) {
-            faults.add(entry.line, format!("stock {} is already in line {earlier}", row.name));
+            faults.add(entry.line, format!("stock {} is already on line {earlier}", row.name));
         }
         stocks.push(row);
     }
@@ -159,7 +159,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
 /// stock, because names and digits are ASCII.
 fn decode(file: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
-        // Half a character at the end becomes NUL, so that the truncated file is rejected.
+        // A trailing partial character becomes NUL, so that the truncated file is rejected.
         let units: Vec<u16> = file.chunks(2).map(|pair| unit(pair.try_into().unwrap_or_default())).collect();
         String::from_utf16_lossy(&units)
     };
@@ -172,7 +172,7 @@ fn decode(file: &[u8]) -> String {
     }
 }
 
-/// Quotes a value for an error message, and cuts it after [`QUOTED_CHARS_MAX`] characters.
+/// Quotes a value for an error message, truncated to [`QUOTED_CHARS_MAX`] characters.
 fn quoted(value: &str) -> String {
     match value.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}...", &value[..end]),
@@ -186,17 +186,17 @@ fn is_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with('#')
 }
 
-/// The mistakes that were found in a file, each with its line number.
+/// The errors found in a file, each with its line number.
 #[derive(Default)]
 struct Faults(Vec<(usize, String)>);
 
 impl Faults {
-    /// Records a mistake in this line of the file.
+    /// Records an error at this line.
     fn add(&mut self, line: usize, reason: String) {
         self.0.push((line, reason));
     }
 
-    /// Succeeds if there are no faults. Otherwise the error lists the first ones, in the order of their lines.
+    /// Succeeds if there are no faults. Otherwise the error lists the first ones, in line order.
     fn into_result(mut self) -> Result<(), ConfigError> {
         if self.0.is_empty() {
             return Ok(());
@@ -217,7 +217,7 @@ struct RawStock {
     fields: Vec<Field>,
 }
 
-/// One value of a stock as text, with the line in which the file has it.
+/// A raw field value with its line number.
 struct Field {
     line: usize,
     name: String,
@@ -225,7 +225,7 @@ struct Field {
 }
 
 impl RawStock {
-    /// Validates the fields of this stock, and adds each mistake to `faults`. Returns `None` if a value is invalid or a
+    /// Validates the fields of this stock and adds each error to `faults`. Returns `None` if a value is invalid or a
     /// required one is missing.
     fn row(&self, purpose: Purpose, faults: &mut Faults) -> Option<Row> {
         for Field { line, name, .. } in self.fields.iter().filter(|field| !FIELDS.contains(&field.name.as_str())) {
@@ -257,7 +257,7 @@ impl RawStock {
         Some(Row { name: name?, values })
     }
 
-    /// Returns the field `name`, or `None` if the file does not give it for this stock.
+    /// Returns the field `name`, or `None` if the file omits it for this stock.
     fn field(&self, name: &str) -> Option<&Field> {
         self.fields.iter().find(|field| field.name == name)
     }
@@ -270,7 +270,7 @@ impl RawStock {
     }
 }
 
-/// Parses a price in the one form that means the same in every country. "1.500" and "1,500" do not.
+/// Parses a price in the only form that means the same in every locale. "1.500" and "1,500" do not.
 fn price(text: &str) -> Result<Cents, InvalidValue> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
     if decimals.len() > 2 || !(whole.bytes().chain(decimals.bytes())).all(|byte| byte.is_ascii_digit()) {
@@ -287,7 +287,7 @@ fn name(text: &str) -> Result<StockName, InvalidValue> {
     StockName::new(text)
 }
 
-/// Parses the limit of a quantity: a whole number from 1, or the word `none` for no limit.
+/// Parses a quantity limit: a whole number from 1, or the word `none` for no limit.
 pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
     // Only in lower case, because Python writes a missing value as `None`, which must not remove a limit.
     if text == "none" { Ok(None) } else { amount(text, 1).map(Some) }
@@ -301,10 +301,10 @@ fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
     })
 }
 
-/// Splits a TOML file into stocks that are not validated yet, one for each `[[stock]]` table.
+/// Splits a TOML file into unvalidated stocks, one per `[[stock]]` table.
 fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, ConfigError> {
     let document = DeTable::parse(text).map_err(|error| toml_error(text, error))?;
-    // `line` converts a byte position in `text` to a line number, from 1.
+    // `line` converts a byte offset in `text` to a 1-based line number.
     let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();
     let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
     let mut entries = Vec::new();

@@ -20,7 +20,7 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// Returns all completed catch-ups. Those of each replica are oldest first.
+    /// Returns all completed catch-ups, oldest first for each replica.
     pub fn all(history: &History<'_>) -> Vec<Self> {
         let mut all = Vec::new();
         for replica in history.replicas() {
@@ -63,7 +63,7 @@ impl CatchUp {
         Some(Self { replica, old_term: start.term, term: end.term, steps })
     }
 
-    /// The steps without those of the leader.
+    /// The steps, excluding the leader's.
     pub fn own_steps(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(|step| !matches!(step.action, Action::QuorumLost | Action::QuorumBack))
     }

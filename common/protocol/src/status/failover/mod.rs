@@ -44,19 +44,19 @@ use super::{
 };
 use crate::ReplicaId;
 
-/// Milliseconds since 1970, with fractions.
+/// Fractional milliseconds since the Unix epoch.
 pub type UnixMs = f64;
 
-/// The first vote for the winner comes before the election, unless it was recorded more than this long after it. Less than that
-/// can be the difference between two clocks. A replica that was paused votes much later.
+/// The first vote for the winner comes before the election, unless it was recorded more than this long after it. A
+/// smaller gap may be clock skew. A paused replica votes much later.
 const CLOCK_SKEW_MS_MAX: f64 = 100.0;
 
-/// The events of several replicas. Those of each replica are in the order in which it recorded them.
+/// The events of several replicas, in recorded order for each replica.
 #[derive(Debug, Clone, Default)]
 pub struct History<'a>(Vec<(ReplicaId, &'a RaftEvent)>);
 
 impl<'a> History<'a> {
-    /// Collects the events of the replicas that have reported their Raft state.
+    /// Collects the events of the replicas that reported their Raft state.
     pub fn of(views: impl IntoIterator<Item = &'a RaftView>) -> Self {
         views.into_iter().flat_map(|view| view.events.iter().map(|event| (view.id, event))).collect()
     }
@@ -96,7 +96,7 @@ impl<'a> FromIterator<(ReplicaId, &'a RaftEvent)> for History<'a> {
 pub struct Failover {
     pub old_leader: ReplicaId,
     pub old_term: u64,
-    /// The new leader. It can be the old one, elected again.
+    /// The new leader. It can be the old one, re-elected.
     pub leader: ReplicaId,
     pub term: u64,
     /// When the new leader won the election.
@@ -107,11 +107,11 @@ pub struct Failover {
     pub steps: Vec<Step>,
 }
 
-/// One thing that happened during a failover. `Display` describes it in one sentence.
+/// One step of a failover. `Display` describes it in one sentence.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
     pub at: UnixMs,
-    /// The replica that acted. For a step of the frontend, the replica to which it sends trades, or no longer does.
+    /// The replica that acted. For a frontend step, the replica that it starts or stops sending trades to.
     pub replica: ReplicaId,
     pub action: Action,
 }
@@ -121,7 +121,7 @@ pub struct Step {
 pub enum Action {
     /// `bazaar cluster isolate` cut the old leader off.
     Isolated,
-    /// A follower found its leader gone.
+    /// A follower detected the loss of its leader.
     Noticed {
         leader: ReplicaId,
         exited: bool,
@@ -131,7 +131,7 @@ pub enum Action {
         to: ReplicaId,
         reason: String,
     },
-    /// The replica began a term as a candidate.
+    /// The replica started a term as a candidate.
     Stood {
         term: u64,
     },
@@ -147,9 +147,9 @@ pub enum Action {
     Elected {
         term: u64,
     },
-    /// The new leader has committed an entry of its own term.
+    /// The new leader committed an entry of its own term.
     Ready,
-    /// The replica reached no majority, so it could neither commit nor hold an election.
+    /// The replica could not reach a majority, so it could neither commit nor hold an election.
     QuorumLost,
     /// The same replica reached a majority again.
     QuorumBack,
@@ -159,7 +159,7 @@ pub enum Action {
     Restarted,
     /// The replica resumed.
     Resumed,
-    /// The replica has learned of a higher term.
+    /// The replica learned of a higher term.
     SteppedDown {
         term: u64,
     },
@@ -219,16 +219,16 @@ impl fmt::Display for Step {
             Action::Truncated { first, last } => {
                 write!(f, "{replica} removed uncommitted entries {first} to {last} from its log")
             }
-            Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not answer them"),
+            Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not respond"),
             Action::RouteLost => write!(f, "the frontend stopped sending trades to {replica}"),
             Action::RouteFound { checks } => write!(f, "frontend: {}", HealthCheck::describe(checks)),
-            Action::TradeAnswered => write!(f, "{replica} answered its first trade"),
+            Action::TradeAnswered => write!(f, "{replica} acknowledged its first trade"),
         }
     }
 }
 
 impl Step {
-    /// The step that a replica's event stands for; `None` if failovers have no such step.
+    /// Maps a replica's event to a step; `None` if failovers have no such step.
     fn of(replica: ReplicaId, event: &RaftEvent) -> Option<Self> {
         let action = match event.details.clone() {
             EventDetails::Isolated => Action::Isolated,
@@ -259,7 +259,7 @@ impl Step {
     }
 }
 
-/// The parts of an election, each of which causes the next.
+/// The phases of an election, each of which causes the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Cause,
@@ -270,8 +270,8 @@ enum Phase {
 }
 
 impl Failover {
-    /// Returns one failover for each election that its winner has recorded, oldest first. The first election of a
-    /// cluster replaces nobody, and is left out.
+    /// Returns one failover per election recorded by its winner, oldest first. A cluster's first election replaces no
+    /// leader and is omitted.
     pub fn all(history: &History<'_>) -> Vec<Self> {
         let leaders = history.leaders();
         let mut failovers = Vec::new();
@@ -303,7 +303,7 @@ impl Failover {
         failovers
     }
 
-    /// Adds those steps of a catch-up that this failover does not have yet.
+    /// Adds the catch-up steps that this failover is missing.
     pub fn add_catch_up(&mut self, catch_up: &CatchUp) {
         for step in &catch_up.steps {
             let says_the_same = |other: &Step| match (&other.action, &step.action) {
@@ -317,7 +317,7 @@ impl Failover {
         }
     }
 
-    /// Adds a step behind all that did not happen later.
+    /// Inserts a step in time order, after any with the same time.
     pub fn add(&mut self, step: Step) {
         let place = self.steps.partition_point(|other| other.at <= step.at);
         self.steps.insert(place, step);
@@ -328,13 +328,13 @@ impl Failover {
         self.steps.iter().find(|step| is_wanted(&step.action)).map(|step| step.at)
     }
 
-    /// When the new leader began to accept trades; `None` if it has not done so yet.
+    /// When the new leader started accepting trades; `None` if it has not done so yet.
     pub fn ready(&self) -> Option<UnixMs> {
         self.time_of(|action| *action == Action::Ready)
     }
 
     /// When a follower noticed that the leader was gone, or the leader asked another replica to take over. `None` if a
-    /// timer has started the election, for example after a start of the whole cluster.
+    /// timeout triggered the election, for example after a full cluster start.
     pub fn caused(&self) -> Option<UnixMs> {
         self.time_of(|action| matches!(action, Action::Noticed { .. } | Action::Transferred { .. }))
     }
@@ -404,7 +404,7 @@ impl Failover {
         let began = effect_at;
         let was_in_old_term = |replica: &ReplicaId| {
             let last = history.of_replica(*replica).rfind(|event| (event.unix_ms as UnixMs) < began);
-            // A replica that has only just returned may have missed the old leader's end.
+            // A replica that has only just returned may have missed the loss of the old leader.
             *replica != self.old_leader && last.is_some_and(|event| event.term == self.old_term && !event.is_return())
         };
         self.followers = self.steps.iter().map(|step| step.replica).filter(was_in_old_term).collect();
@@ -413,18 +413,18 @@ impl Failover {
         }
     }
 
-    /// Adds what the old leader has recorded of its cut and of its return.
+    /// Adds the old leader's records of its isolation and return.
     fn add_fate_of_old_leader(&mut self, history: &History<'_>) {
         let began = self.steps.first().map_or(self.elected, |step| step.at);
         let own = history.of_replica(self.old_leader).filter_map(|event| Step::of(self.old_leader, event));
         let (before, after): (Vec<Step>, Vec<Step>) = own.partition(|step| step.at < began);
-        // A cut that has ended before the election did not cause it.
+        // A partition that healed before the election did not cause it.
         let is_about_cut = |step: &Step| matches!(step.action, Action::Isolated | Action::Healed | Action::Restarted);
         let cut = before.into_iter().rfind(is_about_cut).filter(|step| step.action == Action::Isolated);
         let was_cut = cut.is_some();
         self.steps.splice(..0, cut);
-        // The return belongs to this failover only if the old leader has learned of this term, and not of a later one.
-        // What happens to it afterwards is another story.
+        // The return belongs to this failover only if the old leader learned of this term rather than a later one.
+        // Later events are unrelated.
         let is_step_down = |step: &Step| matches!(step.action, Action::SteppedDown { term } if term > self.old_term);
         let Some(end) = after.iter().position(is_step_down) else { return };
         if matches!(after[end].action, Action::SteppedDown { term } if term > self.term) {
@@ -435,7 +435,7 @@ impl Failover {
             match step.action {
                 Action::Healed if was_cut => self.add(step),
                 Action::Restarted | Action::Resumed => self.add(step),
-                // A vote for its successor has said the same, and says it at the right time.
+                // Its vote for the successor already shows this, with the correct time.
                 Action::SteppedDown { .. } if self.steps.iter().any(|it| it.at <= step.at && is_vote(it)) => {}
                 Action::SteppedDown { term } if term > self.old_term => self.add(step),
                 _ => {}
@@ -462,7 +462,7 @@ impl Failover {
             _ => false,
         };
         let losses = self.steps.iter().filter(has_elected).map(|&Step { replica, .. }| {
-            // A loss that was followed by a catch-up has ended under an earlier leader.
+            // A loss that was followed by a catch-up ended under an earlier leader.
             let earlier = history.of_replica(replica).rev().skip_while(|event| event.unix_ms as UnixMs > stood);
             let open: Vec<_> =
                 earlier.take_while(|event| !matches!(event.details, EventDetails::CaughtUp { .. })).collect();
@@ -473,7 +473,7 @@ impl Failover {
         let first = losses.min_by_key(|(was_absent, lost, _)| (*was_absent, lost.unwrap_or(u64::MAX)));
         let Some((_, Some(lost_ms), replica)) = first else { return };
         self.add(Step { at: lost_ms as UnixMs, replica, action: Action::QuorumLost });
-        // The election proves that the quorum was back, and can be faster than the replica's own record of that.
+        // The election proves that the quorum was back, and can precede the replica's own record of that.
         let proven = self.caused().filter(|at| *at > lost_ms as UnixMs).unwrap_or(stood);
         let mut later = history.of_replica(replica).filter(|event| event.unix_ms >= lost_ms);
         let back = later.find(|event| event.details == EventDetails::QuorumBack);
@@ -483,7 +483,7 @@ impl Failover {
         self.steps.insert(place, Step { at, replica, action: Action::QuorumBack });
     }
 
-    /// Adds the entries that replicas have removed from their logs, so that the new leader could overwrite them.
+    /// Adds the entries that replicas truncated from their logs so that the new leader could overwrite them.
     fn add_overwritten_entries(&mut self, history: &History<'_>) {
         let in_new_term = history.0.iter().filter(|(_, event)| event.term == self.term);
         let steps = in_new_term.filter_map(|(replica, event)| Step::of(*replica, event));
@@ -496,15 +496,15 @@ impl Failover {
     }
 }
 
-/// Whether the `transfer` of `leader` made the replica `to` stand for election. It did not if the leader gave the
-/// transfer up, or if that replica was stopped first.
+/// Whether the `transfer` of `leader` made the replica `to` stand for election. It did not if the leader aborted the
+/// transfer, or if that replica was stopped first.
 fn has_caused_election(history: &History<'_>, leader: ReplicaId, transfer: &RaftEvent, to: ReplicaId) -> bool {
     let is_since = |event: &&RaftEvent| event.unix_ms >= transfer.unix_ms;
     let has_failed = history
         .of_replica(leader)
         .filter(is_since)
         .any(|event| event.term == transfer.term && matches!(event.details, EventDetails::TransferFailed { .. }));
-    // The successor has another clock.
+    // The successor's clock may be skewed.
     let is_about_since = |event: &&RaftEvent| {
         event.term >= transfer.term && event.unix_ms as UnixMs + CLOCK_SKEW_MS_MAX >= transfer.unix_ms as UnixMs
     };

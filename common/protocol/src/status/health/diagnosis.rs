@@ -1,4 +1,4 @@
-//! Decides from the reports of the processes whether the cluster accepts trades, and what is wrong with it.
+//! Decides from process reports whether the cluster accepts trades, and what is wrong with it.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,10 @@ use crate::{
 pub(super) const LAG_ENTRIES_MAX: u64 = 500;
 /// A round trip is reported if it exceeds twice the usual round trip by more than this many milliseconds.
 const FAR_MARGIN_MS: f64 = 30.0;
-/// A disk whose fsync takes at least this many milliseconds is reported as slow. Even a rotating disk needs far less.
+/// A disk whose fsync takes at least this many milliseconds is reported as slow. Even a spinning disk needs far less.
 const SLOW_SYNC_MS: u64 = 100;
 
-/// Looks for the first obstacle to trading, and collects the findings that explain it. The arguments are those of
+/// Finds the first obstacle to trading and collects the findings that explain it. Takes the same arguments as
 /// [`super::assess`].
 pub(super) fn diagnose<'a>(
     reports: &'a [ReplicaReport],
@@ -47,8 +47,8 @@ pub(super) fn diagnose<'a>(
             .iter()
             .any(|finding| matches!(finding, Finding::Absent { why: Absence::Denied(_), .. })) =>
         {
-            // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
-            // replica can be asked, the caller's credentials are wrong, and the command must fail.
+            // The replicas that could not be queried may have a leader and a quorum, and a frontend knows that. But if
+            // no replica can be queried, the caller's credentials are invalid, and the command must fail.
             let verdict = match frontends.iter().find(|frontend| frontend.takes_trades) {
                 Some(frontend) if !replicas.voters.is_empty() => Verdict::FrontendTrades { address: &frontend.address },
                 _ => Verdict::Denied,
@@ -59,8 +59,8 @@ pub(super) fn diagnose<'a>(
     }
 }
 
-/// Whether the replica `id` may be restarted now: if it never came back, that would not cost the cluster its quorum. In
-/// doubt, for example if a firewall hides the other replicas from the caller, the answer is no.
+/// Whether replica `id` is safe to restart now: the cluster would keep its quorum even if it never came back. Returns
+/// false when in doubt, for example if a firewall hides the other replicas from the caller.
 pub fn can_restart(reports: &[ReplicaReport], id: ReplicaId) -> bool {
     let replicas = Replicas::of(reports);
     let quorum = replicas.quorum();
@@ -75,29 +75,29 @@ pub fn can_restart(reports: &[ReplicaReport], id: ReplicaId) -> bool {
         let unreliable = unreliable(&replicas.responding, leader);
         return others.filter(|voter| !unreliable.contains_key(&voter.id)).count() >= quorum;
     }
-    // Without a leader, a restart may be the cure. But it must not take away a quorum that is only holding an election.
+    // Without a leader, a restart may be the fix. But it must not break a quorum that is merely mid-election.
     let may_run = |absent: &&Finding| !matches!(absent, Finding::Absent { why: Absence::Down(_), .. });
     let running_max = replicas.voters.len() + replicas.absent.iter().filter(may_run).count();
     let is_quorum_lost = running_max < quorum && own.is_some_and(|own| !own.ready);
     is_quorum_lost || others.count() >= quorum
 }
 
-/// The replicas, sorted by what they can do for the cluster. Removed replicas are left out, whether they are down or
+/// The replicas, grouped by what they can do for the cluster. Removed replicas are omitted, whether they are down or
 /// still believe that they vote.
 struct Replicas<'a> {
     reports: &'a [ReplicaReport],
     /// The number of voting members, including those that are down.
     members: usize,
-    /// The replicas that respond, except those with the data of another cluster.
+    /// The replicas that respond, except those with data from another cluster.
     responding: Vec<&'a Health>,
-    /// The responding replicas that have a vote.
+    /// The responding voters.
     voters: Vec<&'a Health>,
-    /// One finding for each voting member that was asked and is not among the responding replicas.
+    /// One finding per voter that was queried but is not among the responding replicas.
     absent: Vec<Finding<'a>>,
 }
 
 impl<'a> Replicas<'a> {
-    /// Sorts the replicas in `reports` into those that respond, those that also vote, and the absent members.
+    /// Partitions the replicas in `reports` into those that respond, those that also vote, and the absent members.
     fn of(reports: &'a [ReplicaReport]) -> Self {
         let main = main_cluster(reports);
         let usable = reports.iter().filter_map(|report| usable_health(report, main).ok());
@@ -121,7 +121,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Returns the ID of a cluster that has run here, if a quorum responds and no responding replica has its data. A
-    /// single empty replica is no sign of a lost cluster: that replica only needs to be replaced.
+    /// single empty replica does not indicate a lost cluster: that replica only needs to be replaced.
     fn lost_cluster(&self) -> Option<&'a str> {
         let expected = self.responding.iter().find_map(|health| health.expected_cluster_id.as_ref())?;
         let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_corrupt();
@@ -129,14 +129,14 @@ impl<'a> Replicas<'a> {
         is_lost.then_some(expected.as_str())
     }
 
-    /// Whether a quorum of voters works, in the view of the replica `observer`. A voter counts unless `observer` reports
+    /// Whether a quorum of voters is working, according to `observer`. A voter counts unless `observer` reports
     /// a problem with it. The replica `exempt`, if given, counts even then.
     fn has_quorum_for(&self, observer: &Health, exempt: Option<ReplicaId>) -> bool {
         let counts = |id| exempt == Some(id) || reported(observer, id).is_none();
         self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.quorum()
     }
 
-    /// Diagnoses a cluster that lacks a quorum or a ready leader. `leader` is the newest leader, if there is one.
+    /// Diagnoses a cluster without a quorum or a ready leader. `leader` is the newest leader, if there is one.
     fn without_ready_leader(&self, leader: Option<&'a Health>) -> Diagnosis<'a> {
         let mut findings = self.absent.clone();
         // Add at most one finding for each replica, preferably what that replica reports about itself. Otherwise quote
@@ -170,7 +170,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Diagnoses a cluster that has a quorum and a ready leader. Only full disks or the frontends can still prevent
-    /// trades. Otherwise the question is how many more replicas the cluster could lose.
+    /// trades. Otherwise it determines how many more replicas the cluster could lose.
     fn with_ready_leader(
         &self,
         leader: &'a Health,
@@ -226,7 +226,7 @@ impl<'a> Replicas<'a> {
     }
 }
 
-/// Returns the health of a replica, or the reason why the replica is of no use to the cluster `main`.
+/// Returns the health of a replica, or the reason the replica is of no use to the cluster `main`.
 fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a String>) -> Result<&'a Health, Finding<'a>> {
     let id = report.id;
     match (&report.health, main) {
@@ -277,7 +277,7 @@ fn long_round_trips<'a>(voters: &[&Health], leader: &Health, frontends: &'a [Fro
     findings
 }
 
-/// Finds the replicas that respond, but could not keep the cluster running if another replica were lost. Returns the
+/// Finds the replicas that respond but could not keep the cluster running if another replica were lost. Returns the
 /// reason for each.
 pub(in crate::status) fn unreliable<'a>(
     healths: &[&'a Health],
@@ -311,7 +311,7 @@ fn reported(observer: &Health, id: ReplicaId) -> Option<Finding<'_>> {
     observer.problems.iter().find(|found| found.id == id).map(|found| Finding::Reported(&found.problem))
 }
 
-/// Returns why a replica does not follow the leader closely. Returns `None` if it does, or if it is the leader.
+/// Returns why a replica is not keeping up with the leader. Returns `None` if it is, or if it is the leader.
 fn not_following<'a>(replica: &'a Health, leader: &'a Health) -> Option<Finding<'a>> {
     let id = replica.id;
     let lag = leader.committed.max(replica.committed).unwrap_or(0).saturating_sub(replica.applied.unwrap_or(0));

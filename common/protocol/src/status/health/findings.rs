@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::{Absence, Blocker, ClusterState};
 use crate::{ReplicaId, api::Health};
 
-/// Everything that the sentence about a cluster says. The texts in it are borrowed from the reports of the processes.
+/// The content of a cluster's one-line summary. Its strings are borrowed from the process reports.
 pub(super) struct Diagnosis<'a> {
     pub(super) verdict: Verdict<'a>,
-    /// The details, in the order in which the sentence lists them.
+    /// The details, in display order.
     pub(super) findings: Vec<Finding<'a>>,
 }
 
@@ -17,19 +17,19 @@ pub(super) struct Diagnosis<'a> {
 pub(super) enum Verdict<'a> {
     /// There are no reports yet.
     NotChecked,
-    /// Some replicas refuse the caller's credentials, and the other reports do not show whether trades commit.
+    /// Some replicas reject the caller's credentials, and the other reports do not show whether trades commit.
     Denied,
-    /// Some replicas refuse the caller's credentials, but the frontend at this address accepts trades.
+    /// Some replicas reject the caller's credentials, but the frontend at this address accepts trades.
     FrontendTrades { address: &'a str },
     /// The catalog or a frontend remembers this cluster, but no running replica has its data.
     LostCluster { expected: &'a str },
-    /// The data directories of all replicas are empty.
+    /// All replicas have empty data directories.
     NotBootstrapped,
     /// Only `reachable` of the `members` voters respond, which is less than the `quorum`.
     NoQuorum { reachable: usize, members: usize, quorum: usize },
-    /// A quorum responds, but no replica leads. `can_elect` says whether some replica could win an election.
+    /// A quorum responds, but there is no leader. `can_elect` says whether some replica could win an election.
     NoLeader { reachable: usize, can_elect: bool },
-    /// A replica leads, but too few replicas store its entries.
+    /// There is a leader, but too few replicas store its entries.
     Stalled { leader: &'a Health },
     /// A new leader does not accept trades yet.
     LeaderNotReady { leader: &'a Health },
@@ -50,13 +50,13 @@ pub(in crate::status) enum Finding<'a> {
     OtherCluster { id: ReplicaId, own: &'a str, main: &'a str },
     /// A problem that a replica has observed in itself or in another replica, in the observer's words.
     Reported(&'a str),
-    /// The replica responds, but has no vote.
+    /// The replica responds but is not a voter.
     NotVoting(&'a Health),
     /// The replica is not a follower of the newest leader.
     NotFollowing { replica: &'a Health, leader: ReplicaId },
     /// The follower has not yet applied this many committed entries.
     CatchingUp { id: ReplicaId, lag: u64 },
-    /// The follower says that it is not ready, and no replica knows why.
+    /// The follower reports that it is not ready, and no replica knows why.
     NotKeepingUp { id: ReplicaId, leader: ReplicaId },
     /// No frontend that accepts trades can reach the replica.
     NoFrontendReaches(ReplicaId),
@@ -68,7 +68,7 @@ pub(in crate::status) enum Finding<'a> {
     Frontend { address: &'a str, problem: &'a str },
     /// The link between the catalog and this replica has a problem. Trades need the link only when the replica leads.
     CatalogLink(ReplicaId),
-    /// The disk of the replica is slow. That delays trades and elections, but both still succeed.
+    /// The replica's disk is slow. That delays trades and elections, but both still succeed.
     SlowDisk { id: ReplicaId, sync_ms: u64 },
     /// The round trip between two processes is unusually long. The distance may be intended.
     Far { from: Process<'a>, to: Process<'a>, round_trip_ms: f64 },
@@ -84,7 +84,7 @@ pub(in crate::status) enum Process<'a> {
 }
 
 impl Finding<'_> {
-    /// Whether a cluster with this finding is degraded. The other findings are only remarks.
+    /// Whether a cluster with this finding is degraded. The other findings are informational.
     pub(super) fn degrades(&self) -> bool {
         !matches!(self, Self::CatalogLink(_) | Self::SlowDisk { .. } | Self::Far { .. })
     }

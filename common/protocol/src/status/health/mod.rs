@@ -8,15 +8,15 @@
 //! # How the parts work together
 //!
 //! `diagnosis.rs` weighs the reports. Its result consists of the types in `findings.rs`: one verdict, and a list of
-//! findings about single processes. `wording.rs` turns that result into a sentence.
+//! findings about individual processes. `wording.rs` turns that result into a sentence.
 //!
-//! The verdict is the first obstacle in this order: the data of the cluster is lost, no cluster was created, too few
+//! The verdict is the first obstacle in this order: the cluster's data is lost, no cluster was created, too few
 //! voters respond, no leader is ready, the disks are full, no frontend accepts trades.
 //!
 //! # Invariants
 //!
 //! - The cluster is healthy or degraded only if a frontend accepts trades, and a quorum responds with a ready leader.
-//!   If replicas refuse the caller's credentials, a frontend that accepts trades can stand in for their reports.
+//!   If replicas reject the caller's credentials, a frontend that accepts trades can stand in for their reports.
 //! - The replica with the newest log says who the voters are. Removed replicas and replicas with the data of another
 //!   cluster never count for the quorum.
 //! - Slow disks and long round trips are mentioned, but do not make the cluster degraded.
@@ -60,11 +60,11 @@ pub enum ClusterState {
     Degraded,
     /// The cluster does not accept trades.
     Unavailable,
-    /// No process has been asked yet, or the caller is not permitted to ask.
+    /// No process has been queried yet, or the caller is not authorized.
     Unknown,
 }
 
-/// The result of asking one replica for its health.
+/// The result of one replica's health check.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicaReport {
     pub id: ReplicaId,
@@ -73,16 +73,16 @@ pub struct ReplicaReport {
     pub leads_for: Option<Duration>,
 }
 
-/// Why a process did not report its health. Where there is a text, it says how the request failed.
+/// Why a process did not report its health. The string, if any, describes how the request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Absence {
     /// The process refuses connections, or something else responds at its address.
     Down(String),
-    /// The process did not respond in time. It may hang or be slow, or the network may be interrupted.
+    /// The process did not respond in time. It may be hung or slow, or the network may be interrupted.
     Silent(String),
-    /// The operating system has stopped the process. Only a caller on the same machine can know that.
+    /// The OS has suspended the process. Only a caller on the same machine can know that.
     Paused,
-    /// The process or the caller did not accept the credentials of the other.
+    /// The process or the caller rejected the other's credentials.
     Denied(String),
 }
 
@@ -113,7 +113,7 @@ pub struct FrontendReport {
     pub address: String,
     /// What is wrong with the frontend or its links, if anything.
     pub problem: Option<String>,
-    /// Whether the frontend accepts trades. It may do so in spite of a problem, for example without a catalog.
+    /// Whether the frontend accepts trades. It may do so despite a problem, for example without a catalog.
     pub takes_trades: bool,
     /// The round trip to each replica that the frontend reaches, in milliseconds.
     pub round_trips_ms: BTreeMap<ReplicaId, f64>,
@@ -124,7 +124,7 @@ pub struct FrontendReport {
 }
 
 impl FrontendReport {
-    /// Creates the report of a frontend that accepts trades exactly if `problem` is `None`.
+    /// Creates the report of a frontend that accepts trades if and only if `problem` is `None`.
     pub fn new(address: &str, problem: Option<String>) -> Self {
         Self { address: address.to_owned(), takes_trades: problem.is_none(), problem, ..Self::default() }
     }
@@ -135,7 +135,7 @@ impl FrontendReport {
 pub enum Blocker {
     /// All replicas have empty data directories.
     NotBootstrapped,
-    /// The replicas lack the data of the cluster that the catalog or a frontend remembers.
+    /// The replicas are missing the data of the cluster that the catalog or a frontend remembers.
     LostCluster,
     /// Too few voting replicas are reachable.
     Quorum,
@@ -157,11 +157,11 @@ pub struct ClusterHealth {
     pub sentence: String,
     /// Why the cluster accepts no trades. `None` unless the state is [`ClusterState::Unavailable`].
     pub blocker: Option<Blocker>,
-    /// The last log index of the leader. `None` unless the leader has responded and the cluster accepts trades.
+    /// The leader's last log index. `None` unless the leader responded and the cluster accepts trades.
     pub leader_last: Option<u64>,
 }
 
-/// Decides whether the cluster accepts trades, and names the first obstacle if it does not.
+/// Decides whether the cluster accepts trades, and identifies the first obstacle if it does not.
 ///
 /// `catalog` is the reason why the catalog is not ready, or `None` if it is ready.
 pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport]) -> ClusterHealth {
@@ -175,7 +175,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
 }
 
 /// Returns the voting members according to the replica with the highest commit index. The configuration and removed
-/// replicas may have an outdated list. If no replica knows the members, returns all replicas that were asked.
+/// replicas may have a stale list. If no replica knows the members, returns all queried replicas.
 pub fn voters(reports: &[ReplicaReport]) -> BTreeSet<ReplicaId> {
     voters_according_to(healths(reports), reports)
 }
@@ -199,23 +199,23 @@ pub fn main_cluster(reports: &[ReplicaReport]) -> Option<&String> {
     clusters().max_by_key(|cluster| clusters().filter(|other| other == cluster).count())
 }
 
-/// Returns the leader with the highest term. Several replicas can call themselves the leader, because a partitioned
+/// Returns the leader with the highest term. Several replicas can claim leadership, because a partitioned
 /// leader does not learn of its successor (Raft paper, section 5.1).
 pub fn newest_leader(reports: &[ReplicaReport]) -> Option<&Health> {
     leader_among(healths(reports))
 }
 
-/// Returns the replica with the highest term among those that call themselves the leader, if there is one.
+/// Returns the replica with the highest term among those that claim leadership, if any.
 fn leader_among<'a>(healths: impl Iterator<Item = &'a Health>) -> Option<&'a Health> {
     healths.filter(|health| health.role == Role::Leader).max_by_key(|health| health.term)
 }
 
-/// Returns the health of each replica that has responded.
+/// Returns the health of each replica that responded.
 pub fn healths(reports: &[ReplicaReport]) -> impl Iterator<Item = &Health> {
     reports.iter().filter_map(|report| report.health.as_ref().ok())
 }
 
-/// Whether a replica believes that it has a vote.
+/// Whether a replica believes that it is a voter.
 fn is_voter(health: &Health) -> bool {
     matches!(health.role, Role::Leader | Role::Follower | Role::Candidate)
 }

@@ -17,7 +17,7 @@ pub(super) fn sentence(diagnosis: &Diagnosis<'_>) -> String {
     format!("{:?}: {}", diagnosis.state(), parts.join("; "))
 }
 
-/// Returns the words for a verdict, or `None` if the findings say all that is known.
+/// Describes a verdict, or returns `None` if it adds nothing to the findings.
 fn headline(verdict: Verdict<'_>) -> Option<String> {
     Some(match verdict {
         Verdict::Denied => return None,

@@ -8,12 +8,12 @@
 //! Two rules isolate clients from each other:
 //!
 //! - A token can be bound to an account. It then trades only as that account, and sees only the orders and baskets of
-//!   that account. A request without a token sees no account at all, so leaving the token out gains nothing.
+//!   that account. A request without a token sees no account at all, so omitting the token gains nothing.
 //! - Idempotency keys are scoped by token name. Two clients that happen to choose the same key do not get each other's
 //!   results.
 //!
 //! For example, take a token with the `trade` scope that is bound to the account `alice`. Its trade without an account
-//! is made for `alice`, its trade for `bob` is forbidden, and an order of `bob` is not found.
+//! is made for `alice`, its trade for `bob` is forbidden, and `bob`'s order is not found.
 //!
 //! Start with [`Auth::check`].
 
@@ -43,10 +43,10 @@ const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: 
 /// Who sent a request. Cheap to clone.
 #[derive(Debug, Clone)]
 pub enum Sender {
-    /// Tokens are off. The sender may do everything except manage stocks, which is then possible only on the catalog's
-    /// port.
+    /// Tokens are disabled. The sender may do everything except manage stocks, which is then possible only on the
+    /// catalog's port.
     Unrestricted,
-    /// Tokens are on, but this request was allowed without one.
+    /// Tokens are enabled, but this request was allowed without one.
     Anonymous,
     Token(Arc<Token>),
 }
@@ -55,7 +55,7 @@ impl Sender {
     /// The sender of a request that has passed [`Auth::admit`].
     ///
     /// # Errors
-    /// `forbidden` if no check has run. That is a mistake in the routes, and must not open them to everybody.
+    /// `forbidden` if no check has run. That is a routing bug, so this fails closed.
     pub fn of(extensions: &axum::http::Extensions) -> Result<Self, ApiError> {
         let unchecked =
             || ApiError::new(ErrorKind::Forbidden, "this route has no authorization check; report this bug");
@@ -85,7 +85,7 @@ impl Sender {
     /// Checks that the sender has a token with the `manage` scope.
     ///
     /// # Errors
-    /// `forbidden`, with a message that names `what` as the thing that needs the scope.
+    /// `forbidden`, with a message saying that `what` requires the scope.
     pub fn require_manager(&self, what: &str) -> Result<(), ApiError> {
         if self.permits(Permission::Manage) {
             return Ok(());
@@ -99,13 +99,13 @@ impl Sender {
     }
 
     /// Whether the sender may see an order or a basket of this account. Anonymous senders see only those without one.
-    /// Otherwise the holder of a bound token could read other accounts by leaving the token out.
+    /// Otherwise the holder of a bound token could read other accounts by omitting the token.
     pub fn sees(&self, account: Option<&AccountId>) -> bool {
         self.sees_all() || self.account() == account
     }
 
-    /// Returns the filter for a list of orders, baskets or events. `named` is the account that the request asks for.
-    /// Without one, the list has everything that the sender may see.
+    /// Returns the filter for a list of orders, baskets or events. `named` is the requested account. Without one, the
+    /// list includes everything that the sender may see.
     ///
     /// # Errors
     /// As [`Self::choose_account`].
@@ -118,17 +118,17 @@ impl Sender {
     }
 
     /// Checks the `account` of a request like [`Self::choose_account`], and fills in the token's account if the request
-    /// names none. Returns whether it was filled in.
+    /// specifies none. Returns whether it was filled in.
     pub fn imply_account(&self, account: &mut Option<AccountId>) -> Result<bool, ApiError> {
         let was_missing = account.is_none();
         *account = self.choose_account(account.take())?;
         Ok(was_missing && account.is_some())
     }
 
-    /// The account of a request: the one that it names, or else the one to which its token is bound.
+    /// The account the request specifies, or else the one its token is bound to.
     ///
     /// # Errors
-    /// `forbidden` if the token is bound to another account; `unauthenticated` if an anonymous request names one.
+    /// `forbidden` if the token is bound to another account; `unauthenticated` if an anonymous request specifies one.
     pub fn choose_account(&self, named: Option<AccountId>) -> Result<Option<AccountId>, ApiError> {
         match (named, self.account()) {
             (None, own) => Ok(own.cloned()),
@@ -155,9 +155,10 @@ struct TokensFile {
 }
 
 impl Auth {
-    /// Loads the tokens file, and keeps reloading it until the result is dropped. Without a `config`, tokens are off.
+    /// Loads the tokens file, and keeps reloading it until the result is dropped. Without a `config`, tokens are
+    /// disabled.
     ///
-    /// Invalid entries are skipped with a warning, as in a reload. If a start were stricter than a reload, an edit that
+    /// Invalid entries are skipped with a warning, as in a reload. If startup were stricter than a reload, an edit that
     /// seemed to work would keep the process down after its next restart.
     pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
         let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
@@ -183,8 +184,8 @@ impl Auth {
         self.0.is_some()
     }
 
-    /// Returns a function with which a long response, such as a stream, checks again that its sender may read. The
-    /// function returns `false` once the token has expired, was removed, or was bound to another account.
+    /// Returns a function that lets a long-lived response, such as a stream, recheck the sender's read permission. The
+    /// function returns `false` once the token expires, is removed, or is bound to another account.
     pub fn still_permits(&self, headers: &HeaderMap, sender: Sender) -> impl Fn() -> bool + Send + Sync + use<> {
         let mut copy = HeaderMap::new();
         for value in headers.get_all(header::AUTHORIZATION) {
@@ -214,7 +215,7 @@ impl Auth {
         let token = match (values.next(), values.next()) {
             (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(Sender::Anonymous),
             (Some(header), None) => bearer(header.as_bytes()),
-            // Reject a missing header, and also a repeated one: a proxy could have checked the other of the two tokens.
+            // Reject a missing or duplicate header: a proxy could have checked the other token.
             _ => None,
         };
         let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);
@@ -249,14 +250,13 @@ fn parse(file: &str, content: &str) -> Arc<Tokens> {
     Arc::new(tokens)
 }
 
-/// Checks the tokens file for `bazaar config check`, and fails on any error. Servers skip the faulty entries instead.
+/// Checks the tokens file for `bazaar config check`, and fails on any error. Servers skip invalid entries instead.
 pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
     Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
 }
 
 impl TokensFile {
-    /// Reads the tokens file again, uses its content if that has changed, and updates the warning about expiring
-    /// tokens.
+    /// Rereads the tokens file, applies any changes and updates the token expiry warning.
     fn reload(&self) {
         let file = self.file.as_str();
         self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));

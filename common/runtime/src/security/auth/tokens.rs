@@ -15,7 +15,7 @@ use time::{Date, Duration, OffsetDateTime};
 use toml::value::Datetime;
 use utoipa::ToSchema;
 
-/// The maximum number of tokens in the file. There is a limit because each process reads the whole file again every few
+/// The maximum number of tokens in the file. There is a limit because each process rereads the whole file every few
 /// seconds.
 const TOKENS_MAX: usize = 1_000;
 /// How long before a client's last token expires the operator is warned.
@@ -66,7 +66,7 @@ pub fn hash(token: &str) -> String {
     blake3::hash(token.as_bytes()).to_hex().to_string()
 }
 
-/// An entry of the file: one secret of a client. Entries with the same name are the same client.
+/// An entry in the file: one secret of a client. Entries with the same name are the same client.
 #[derive(Debug)]
 pub struct Token {
     pub(super) name: KeyScope,
@@ -91,7 +91,7 @@ impl Token {
     }
 }
 
-/// At most 1,000 tokens, by their hashes.
+/// At most 1,000 tokens, keyed by hash.
 #[derive(Debug)]
 pub struct Tokens(HashMap<blake3::Hash, Arc<Token>>);
 
@@ -116,14 +116,14 @@ impl Tokens {
     /// Parses a tokens file, and fails on any error. This is for commands that check a file before servers use it.
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
-        ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
+        ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {}, the limit is {TOKENS_MAX}", tokens.len());
         let tokens: Vec<Token> = tokens.into_iter().map(token).collect::<Result<_>>()?;
         let mut accounts = Accounts::new();
         tokens.iter().try_for_each(|token| check_account(&mut accounts, token))?;
         Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
     }
 
-    /// Bytes that are equal for two files with the same entries, whatever their order and their comments.
+    /// A canonical encoding of the entries, independent of their order and of comments.
     pub(super) fn canonical(&self) -> Vec<u8> {
         let fields = self.0.values().map(|token| {
             let permitted = Permission::ALL.map(|permission| token.permits(permission));
@@ -132,7 +132,7 @@ impl Tokens {
         bazaar_shop::codec::encode(&fields.collect::<BTreeMap<_, _>>())
     }
 
-    /// Parses a tokens file that may have mistakes. Returns the tokens of the valid entries, and an error for each of
+    /// Parses a tokens file that may contain errors. Returns the tokens of the valid entries, and an error for each of
     /// the others.
     pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {
         if let Ok(tokens) = Self::parse(text) {
@@ -147,8 +147,8 @@ impl Tokens {
             }
             entries.last_mut().expect("there is a first one").1 += line;
         }
-        // A piece without `name` or `hash` is not an entry, so join it to the piece before it. Otherwise a stray header
-        // could cut `account` or `expires` off an entry, which would then be valid with more rights.
+        // A fragment without `name` or `hash` is not an entry, so join it to the previous one. Otherwise a stray header
+        // could cut `account` or `expires` off an entry, which would then be valid with more privileges.
         entries.dedup_by(|(_, later), (_, first)| {
             let is_stray =
                 !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
@@ -178,7 +178,7 @@ impl Tokens {
         if !self.0.values().any(|token| token.is_valid()) {
             return Some("no token is valid, so nobody can trade; add one to the tokens file".into());
         }
-        // For each name, find the day on which the last of its tokens expires.
+        // For each name, find the day its last token expires.
         let mut ends = BTreeMap::new();
         for token in self.0.values().filter(|token| token.is_valid() && token.account.is_none()) {
             let end = ends.entry(token.name.as_str()).or_insert(Date::MIN);
@@ -192,8 +192,8 @@ impl Tokens {
 
     /// Finds a valid token by its text.
     pub(super) fn find(&self, text: &[u8]) -> Option<&Arc<Token>> {
-        // The time that this lookup takes depends only on the hash, so it does not tell an attacker how close a guess
-        // is to a token. `blake3::Hash` also compares in constant time.
+        // Lookup time depends only on the hash, so it does not leak how close a guess is to a token. `blake3::Hash`
+        // also compares in constant time.
         self.0.get(&blake3::hash(text)).filter(|token| token.is_valid())
     }
 }
@@ -201,7 +201,7 @@ impl Tokens {
 /// The account of each name.
 type Accounts = HashMap<String, Option<AccountId>>;
 
-/// Fails if an earlier token with the same name is bound to another account. Tokens with one name share their
+/// Fails if an earlier token with the same name is bound to another account. Tokens with the same name share
 /// idempotency keys, so a trade of one account could be mistaken for a retry of the other's.
 fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -> Result<()> {
     let first = accounts.entry(name.to_string()).or_insert_with(|| account.clone());

@@ -40,11 +40,11 @@ struct Verifiers {
 }
 
 impl Verifiers {
-    /// Verifies a chain as a client certificate. If the chain names an identity, also verifies it as a server
+    /// Verifies a chain as a client certificate. If the chain carries an identity, also verifies it as a server
     /// certificate for that identity. `chain` must not be empty.
     fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         // Each process is both a server and a client, so its certificate must be valid for both uses. `chain[0]` is the
-        // holder's certificate, the rest are intermediates, and `&[]` says that there is no OCSP response.
+        // leaf certificate, the rest are intermediates, and `&[]` means there is no OCSP response.
         if let Some(process) = Identity::of(&chain[0]) {
             let name = ServerName::try_from(process.dns_name()).expect("processes have valid names");
             self.of_servers.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now())?;
@@ -104,8 +104,8 @@ impl Ca {
     /// Reloads the CA file. `own` is the certificate chain of this process.
     ///
     /// Logs a warning and keeps the previous CA certificates if the file has no valid certificate, or if the file no
-    /// longer has the CA that signed `own`. That CA has signed the certificates of the other processes
-    /// too, so this process could not connect to any of them.
+    /// longer has the CA that signed `own`. That CA also signed the other processes' certificates, so this process
+    /// could not connect to any of them.
     pub(super) fn reload(&self, own: &[CertificateDer<'_>]) {
         let file = self.file.as_str();
         let parse = |content: &Vec<u8>| {
@@ -125,7 +125,7 @@ impl Ca {
     }
 }
 
-/// Records which CA certificates this process trusts, whatever their order in the PEM `content`.
+/// Records which CA certificates this process trusts, regardless of their order in the PEM `content`.
 fn note_for_comparison(content: &[u8]) {
     let certificates: BTreeSet<Vec<u8>> =
         CertificateDer::pem_slice_iter(content).flatten().map(|one| one.to_vec()).collect();

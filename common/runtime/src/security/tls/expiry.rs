@@ -16,10 +16,10 @@ use crate::telemetry::{
     warnings::{self, Topic},
 };
 
-/// A process warns about a certificate that expires in less than this time.
+/// A process warns about a certificate that expires within this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// Returns the time at which the first certificate in a PEM file expires.
+/// Returns when the first certificate in a PEM file expires.
 pub fn of_file(file: &Path) -> Result<SystemTime> {
     let name = file.to_string_lossy();
     let chain = pem::certificates(&name, &pem::read(&name)?)?;
@@ -48,7 +48,7 @@ pub(super) fn check_period(certificate: &CertificateDer<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the time at which a certificate expires. Fails if the certificate cannot be parsed.
+/// Returns when a certificate expires. Fails if the certificate cannot be parsed.
 pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Result<SystemTime> {
     let (_, parsed) = parse_x509_certificate(certificate)?;
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).context("it expired before 1970")?;

@@ -10,7 +10,7 @@ use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 /// Certificates name processes in this domain. The names need no DNS entries.
 const DOMAIN: &str = ".bazaar.internal";
 
-/// The role that a certificate gives its holder. The role decides which internal requests the holder may make.
+/// The role that a certificate grants its holder. The role determines which internal requests the holder may make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Identity {
     /// All frontends have the same identity.
@@ -29,13 +29,13 @@ pub enum Identity {
 pub struct Peer(pub Identity);
 
 impl Identity {
-    /// Returns the DNS name that stands for this identity in a certificate, such as `replica-2.bazaar.internal`.
+    /// Returns the DNS name that represents this identity in a certificate, such as `replica-2.bazaar.internal`.
     pub fn dns_name(self) -> String {
         format!("{self}{DOMAIN}")
     }
 
     /// Reads the identity from the DNS names of a certificate, without verifying the certificate's signature. Returns
-    /// `None` if the certificate cannot be parsed, or does not name exactly one identity.
+    /// `None` if the certificate cannot be parsed, or does not contain exactly one identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let names = &parsed.subject_alternative_name().ok()??.value.general_names;

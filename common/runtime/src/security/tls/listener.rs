@@ -20,7 +20,7 @@ use crate::security::cross_site::{AllowedHosts, ClusterNames};
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
 /// The maximum number of bytes that a connection buffers for a client that does not read. This is one TLS record, a
-/// quarter of the default of rustls.
+/// quarter of the rustls default.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
 /// A TCP listener, with the TLS settings and the host names that apply to its connections.
@@ -38,7 +38,7 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Creates a listener without TLS. `names` and the bound address decide which values of `Host` it accepts.
+    /// Creates a listener without TLS. `names` and the bound address determine which `Host` values it accepts.
     pub(super) fn plain(listener: TcpListener, names: &ClusterNames) -> Self {
         let address = listener.local_addr().map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
         Self { listener, acceptor: None, hosts: names.allowed_at(address) }
@@ -61,21 +61,21 @@ impl Listener {
         &self.hosts
     }
 
-    /// Returns the acceptor that performs the TLS handshakes of this listener, or `None` if the listener has no TLS.
+    /// Returns the TLS acceptor, or `None` for a plaintext listener.
     pub fn acceptor(&self) -> Option<TlsAcceptor> {
         self.acceptor.clone()
     }
 }
 
-/// Performs the server's side of TLS handshakes.
+/// Performs the server side of TLS handshakes.
 #[derive(Debug, Clone)]
 pub struct TlsAcceptor {
     pub(super) config: Arc<ServerConfig>,
-    /// Whether the clients' certificates must name a process of the cluster, an operator or a monitor.
+    /// Whether client certificates must identify a cluster process, an operator or a monitor.
     pub(super) identifies_peers: bool,
 }
 
-/// Why an accepted connection did not become a TLS connection.
+/// Why TLS could not be established on an accepted connection.
 #[derive(Debug)]
 pub enum HandshakeError {
     /// The client does not use TLS. Nothing was read from the connection.
@@ -101,8 +101,8 @@ impl TlsAcceptor {
         timeout(time_max, self.handshake(stream)).await.map_err(late)?
     }
 
-    /// Performs the handshake without a timeout. Looks at the first byte beforehand, without consuming it, so that a
-    /// client that speaks plain HTTP can still get a readable error.
+    /// Performs the handshake without a timeout. Peeks at the first byte so that a client that speaks plain HTTP can
+    /// still get a readable error.
     async fn handshake(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE_RECORD {
@@ -117,7 +117,7 @@ impl TlsAcceptor {
     }
 }
 
-/// Returns the identity that the client's certificate names. Fails with `PermissionDenied` if it names none.
+/// Returns the identity in the client's certificate. Fails with `PermissionDenied` if there is none.
 fn identity_of(connection: &rustls::ServerConnection) -> io::Result<Identity> {
     let certificate = connection.peer_certificates().and_then(|chain| chain.first());
     let identity = certificate.and_then(Identity::of);

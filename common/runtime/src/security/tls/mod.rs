@@ -73,7 +73,7 @@ use crate::{
     telemetry::warnings::{self, Topic},
 };
 
-/// A connection without TLS (left) or with it (right), for protocols other than HTTP.
+/// A plaintext (left) or TLS (right) connection, for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Returns the crypto provider for all TLS connections, which is `ring`.
@@ -81,8 +81,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Returns a builder for an HTTP client that uses no proxy and trusts no certificate. It does not load the CA
-/// certificates of the system, because a machine may have none.
+/// Returns a builder for an HTTP client that uses no proxy and trusts no certificate. It does not load the system CA
+/// certificates, because a machine may have none.
 pub fn http_client() -> reqwest::ClientBuilder {
     let config = client_config().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     http_client_with(config)
@@ -93,14 +93,14 @@ fn http_client_with(config: ClientConfig) -> reqwest::ClientBuilder {
     reqwest::Client::builder().no_proxy().dns_resolver(dns::Resolver).tls_backend_preconfigured(config)
 }
 
-/// Starts building a client TLS configuration. The caller must add how servers are verified.
+/// Starts building a client TLS configuration. The caller must add a server verifier.
 fn client_config() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
 }
 
-/// Starts building a server TLS configuration. The caller must add how clients are verified.
+/// Starts building a server TLS configuration. The caller must add a client verifier.
 fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier> {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -119,11 +119,12 @@ pub struct Tls {
 #[derive(Debug)]
 struct Files {
     ca: Arc<Ca>,
-    /// The pair for internal listeners and for outgoing connections.
+    /// The key pair for internal listeners and for outgoing connections.
     own: Arc<ReloadingKey>,
-    /// The pair for public listeners. It is the same as `own`, unless the configuration names a public certificate.
+    /// The key pair for public listeners. It is the same as `own`, unless the configuration specifies a public
+    /// certificate.
     public: Arc<ReloadingKey>,
-    /// The hosts that the configuration has for this process.
+    /// This process's configured hosts.
     hosts: Vec<String>,
 }
 
@@ -133,7 +134,7 @@ impl Tls {
         Self::load_for(config, process, Vec::new())
     }
 
-    /// Does the work of [`Self::load`]. The other processes connect to this one at `hosts`.
+    /// Implements [`Self::load`]. The other processes connect to this one at `hosts`.
     fn load_for(config: Option<&TlsConfig>, process: Identity, hosts: Vec<String>) -> Result<Self> {
         let Some(config) = config else { return Ok(Self::default()) };
         let file = |pattern: &str| pattern.replace("{process}", &process.to_string());
@@ -148,8 +149,8 @@ impl Tls {
         Ok(Self { files: Some(files), names: ClusterNames::default() })
     }
 
-    /// Loads the files of a server, like [`Self::load`]. Also notes the host names in the configuration, so that
-    /// listeners without TLS accept requests for those names.
+    /// Loads the files of a server, like [`Self::load`]. Also records the configured host names, so that listeners
+    /// without TLS accept requests for those names.
     pub fn of_server(config: &ClusterConfig, process: Identity) -> Result<Self> {
         agreement::note_settings(config);
         let addresses = match process {
@@ -207,7 +208,7 @@ impl Files {
         self.ca.reload(&self.own.current().cert);
         self.own.reload(|chain| self.ca.check(chain));
         if !Arc::ptr_eq(&self.own, &self.public) {
-            // Only the clients know the CA of the public certificate, so only its dates can be checked here.
+            // Only the clients know the CA of the public certificate, so only its validity period can be checked here.
             self.public.reload(|chain| expiry::check_period(&chain[0]));
         }
         self.warn_if_rejected();
@@ -216,7 +217,7 @@ impl Files {
     /// Sets a warning if the CA rejects this process's certificate, or if it is for other hosts. Clears the warning
     /// otherwise.
     ///
-    /// A process starts even with a rejected certificate. The cause may be a wrong clock, and the operator can also
+    /// A process starts even with a rejected certificate. The cause may be clock skew, and the operator can also
     /// replace the files while the process runs.
     fn warn_if_rejected(&self) {
         let chain = &self.own.current().cert;
@@ -227,7 +228,7 @@ impl Files {
 }
 
 /// Finishes the TLS settings of a server that presents `key`, and disables session resumption. Every connection must
-/// then present its certificate again, so a client cannot connect any more once its CA is removed.
+/// then present its certificate again, so a client can no longer connect once its CA is removed.
 fn without_resumption(
     config: rustls::ConfigBuilder<ServerConfig, WantsServerCert>,
     key: &Arc<ReloadingKey>,

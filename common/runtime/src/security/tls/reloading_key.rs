@@ -28,13 +28,13 @@ pub(super) struct ReloadingKey {
 struct KeyFiles {
     certificate: String,
     key: String,
-    /// The process that the certificate must name, or `None` if any name is acceptable.
+    /// The process that the certificate must identify, or `None` if any name is acceptable.
     process: Option<Identity>,
 }
 
 impl ReloadingKey {
-    /// Loads a certificate and its private key from these paths. If `process` is given, the certificate must name it.
-    /// Warns if other users can read the key, or if the certificate expires soon.
+    /// Loads a certificate and its private key from these paths. If `process` is given, the certificate must identify
+    /// it. Warns if other users can read the key, or if the certificate expires soon.
     pub(super) fn load(certificate: String, key: String, process: Option<Identity>) -> Result<Self> {
         let files = KeyFiles { certificate, key, process };
         let content = files.read()?;
@@ -49,11 +49,11 @@ impl ReloadingKey {
         self.pair.current()
     }
 
-    /// Reads both files again. If the files are invalid, logs a warning and keeps the previous pair. That also happens
+    /// Reloads both files. If the files are invalid, logs a warning and keeps the previous pair. That also happens
     /// while an operator has replaced only one of the two files.
     ///
-    /// If the current certificate passes `check`, the new certificate must pass it too, and must be valid for all
-    /// hosts of the current one. A process cannot know which of its names the clients use, so it gives up none.
+    /// If the current certificate passes `check`, the new certificate must pass it too, and must be valid for all hosts
+    /// of the current one. A process cannot know which of its names the clients use, so it must keep them all.
     pub(super) fn reload(&self, check: impl Fn(&[CertificateDer<'_>]) -> Result<()>) {
         let Self { files, pair } = self;
         let parse = |content: &_| {
@@ -78,13 +78,13 @@ impl ReloadingKey {
 }
 
 impl KeyFiles {
-    /// Returns the content of the certificate's file and of the key's file, in this order.
+    /// Returns the contents of the certificate file and the key file, in that order.
     fn read(&self) -> Result<[Vec<u8>; 2]> {
         Ok([pem::read(&self.certificate)?, pem::read(&self.key)?])
     }
 
-    /// Parses the content of the two files. Fails unless the certificate is usable, names the expected process, and
-    /// matches the private key.
+    /// Parses the content of the two files. Fails unless the certificate is usable, identifies the expected process,
+    /// and matches the private key.
     fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<CertifiedKey>> {
         let Self { certificate, key: key_file, .. } = self;
         let chain = pem::certificates(certificate, chain)?;
@@ -99,7 +99,7 @@ impl KeyFiles {
         Ok(Arc::new(pair))
     }
 
-    /// Fails if the certificate does not name the expected process, because the other processes would reject it.
+    /// Fails if the certificate does not identify the expected process, because the other processes would reject it.
     fn require_identity(&self, found: &CertificateDer<'_>) -> Result<()> {
         let Some(process) = self.process else { return Ok(()) };
         ensure!(

@@ -11,8 +11,8 @@
 //! warms up each frontend, and then measures each point several times. [`report`] reduces the measurements of a point
 //! to their median and range, and makes the tables and the charts.
 //!
-//! The frontend without a cache should have a cluster of its own. A frontend with a cache holds a lease, so every trade
-//! in its cluster may have to wait for it. In a shared cluster, that cost of the cache would appear in both results.
+//! The frontend without a cache should have its own cluster. A frontend with a cache holds a lease, so every trade in
+//! its cluster may have to wait for it. In a shared cluster, that cost of the cache would appear in both results.
 //!
 //! # Invariants
 //!
@@ -68,10 +68,9 @@ use crate::{
 const CLIENTS_MAX: u64 = 1_000;
 const REQUESTS_MAX: u64 = 10_000_000;
 const REPEATS_MAX: u64 = 100;
-/// The number of lookups that each client makes before the first measurement, to open the connections and fill the
-/// cache.
+/// Warm-up lookups per client, to open connections and fill the cache before the first measurement.
 const WARM_UP_LOOKUPS: u64 = 100;
-/// If a measurement has not made all its lookups in this time, the sweep fails.
+/// Timeout for one measurement's lookups. Exceeding it fails the sweep.
 const MEASUREMENT_TIME_MAX: Duration = Duration::from_secs(600);
 const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
@@ -168,7 +167,7 @@ async fn measure(
         run_load(frontend, *cache, plan(WARM_UP_LOOKUPS * args.clients, 50, 0), &mut signals).await?;
         points.extend(args.probs.iter().map(|percent| ((*percent, *cache), Measurements::default())));
     }
-    // Measure every point once before repeating any, so that other work on the machine affects all points equally.
+    // Interleave the runs so that background load affects all points equally.
     for repeat in 1..=args.repeats {
         for ((percent, cache), measurements) in &mut points {
             let step = format!("{percent} % trades, {}, repeat {repeat} of {}", cache.name(), args.repeats);
@@ -184,8 +183,8 @@ async fn measure(
     Ok(SweepReport { clients, requests, repeats, seed, processors, points })
 }
 
-/// Runs one load to its end. Fails if the load is interrupted or finds a problem, or if the responses show that the
-/// frontend's cache is not on or off as `cache` says.
+/// Runs one load to completion. Fails if the load is interrupted or finds a problem, or if the responses show that the
+/// frontend's cache setting does not match `cache`.
 async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut Signals) -> Result<LoadReport> {
     let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));

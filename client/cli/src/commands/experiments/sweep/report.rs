@@ -22,9 +22,9 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Cache {
-    /// The frontend of `--url`.
+    /// The frontend at `--url`.
     On,
-    /// The frontend of `--url-uncached`.
+    /// The frontend at `--url-uncached`.
     Off,
 }
 
@@ -38,7 +38,7 @@ impl Cache {
     }
 }
 
-/// The latencies of one type of request, for one probability on one frontend. Each repeat of the measurement gives one
+/// The latencies of one request type, for one probability on one frontend. Each repeat of the measurement gives one
 /// mean and one value for each percentile. A [`Spread`] is the median and the range of those values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct RequestLatencies {
@@ -55,13 +55,13 @@ pub struct Point {
     /// Probability of a trade after a lookup.
     pub probability_percent: u8,
     pub cache: Cache,
-    /// Share of lookups served from the cache.
+    /// The cache hit ratio.
     pub hits_percent: Spread,
     /// The time for all lookups, trades and order reads of one measurement.
     pub run_ms: Spread,
     /// Number of retries in all repeats.
     pub retries: u64,
-    /// The latencies of each type of request that was sent. At a probability of 0 %, there are only lookups.
+    /// The latencies of each request type that was sent. At a probability of 0 %, there are only lookups.
     pub latencies: BTreeMap<Request, RequestLatencies>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Measurements {
     hits_percent: Vec<f64>,
     run_ms: Vec<f64>,
     retries: u64,
-    /// For each type of request, the number of requests and their latencies in each repeat that sent such requests.
+    /// For each request type, the count and latencies of each repeat that sent any.
     latencies: BTreeMap<Request, Vec<(u64, LatencySummary)>>,
 }
 
@@ -105,8 +105,7 @@ impl Measurements {
     }
 }
 
-/// Combines the repeats of one type of request. Each repeat is the number of requests and the summary of their
-/// latencies.
+/// Combines the repeats of one request type. Each is a request count and a latency summary.
 fn combine(repeats: &[(u64, LatencySummary)]) -> RequestLatencies {
     let summaries = || repeats.iter().map(|(_, summary)| summary);
     RequestLatencies {
@@ -131,14 +130,14 @@ pub struct SweepReport {
     /// Measurements per point.
     pub repeats: u64,
     pub seed: u64,
-    /// Number of processors that the client can use.
+    /// Number of CPUs available to the client.
     pub processors: usize,
     /// The results, in ascending order of probability. For each probability, the point with the cache comes first.
     pub points: Vec<Point>,
 }
 
 impl SweepReport {
-    /// The text of an SVG file with two charts for one type of request: its mean latency and its 99th percentile.
+    /// An SVG document that charts the mean and p99 latency of one request type.
     pub(super) fn latency_charts(&self, request: Request) -> String {
         let chart = |title: &str, value: fn(&RequestLatencies) -> Spread| {
             self.chart(format!("{title} per {}", request.name()), "latency (ms)", |point| {
@@ -150,7 +149,7 @@ impl SweepReport {
         svg_file(&format!("Latency by probability of a trade: {}", request.name()), &charts)
     }
 
-    /// The text of an SVG file that shows how long a whole measurement took at each probability.
+    /// An SVG document that shows how long a whole measurement took at each probability.
     pub(super) fn run_chart(&self) -> String {
         svg_file(
             "Time of a run by probability of a trade",
@@ -158,8 +157,8 @@ impl SweepReport {
         )
     }
 
-    /// A chart of the median of `value` over the probability of a trade, with one line for each frontend. Points for
-    /// which `value` returns `None` are left out.
+    /// Charts the median of `value` against trade probability, with one line per frontend. Omits points for which
+    /// `value` returns `None`.
     fn chart(&self, title: String, y_label: &'static str, value: impl Fn(&Point) -> Option<Spread>) -> Chart {
         let mut lines = BTreeMap::new();
         for point in &self.points {

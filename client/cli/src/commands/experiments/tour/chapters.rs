@@ -1,4 +1,4 @@
-//! Chapters 1 to 4 and 7 of the tour, and the helpers with which chapters read the state of the cluster.
+//! Chapters 1 to 4 and 7 of the tour, and helpers for reading cluster state.
 
 use std::time::Duration;
 
@@ -31,12 +31,12 @@ const CLIENTS: u64 = 4;
 const TRADES_MIN: u64 = 200;
 /// Pause between the trades of a client while the user kills the leader.
 const PAUSE_FOR_USER: Duration = Duration::from_millis(100);
-/// How many log entries [`find_entry`] reads with one request.
+/// The page size of [`find_entry`], in log entries.
 const PAGE_ENTRIES: u64 = 1_000;
 
 impl Tour<'_> {
-    /// Chapter 1: sends a trade twice with the same key, to show that only one order is made. Returns the number of
-    /// that order.
+    /// Chapter 1: sends a trade twice with the same key, to show that only one order is created. Returns the order
+    /// number.
     pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
         let stock = self.stock;
         let introduction = format!(
@@ -75,8 +75,8 @@ impl Tour<'_> {
         Ok(number)
     }
 
-    /// Chapter 2: shows the log entry of the first chapter's trade on every replica. That trade had this `key` and made
-    /// order `number`. `log_end` is the index of the last log entry before the trade, where the search begins.
+    /// Chapter 2: shows the log entry of the first chapter's trade on every replica. That trade had this `key` and
+    /// created order `number`. `log_end` is the index of the last log entry before the trade, where the search starts.
     pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let introduction = format!(
@@ -124,7 +124,7 @@ impl Tour<'_> {
         self.console.chapter("3 of 7: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
         // Without a guard, the user kills the leader by hand, which can take minutes. Slow the clients down in that
-        // case, because every order that they make stays forever.
+        // case, because their orders are permanent.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
         let mut clients = Load::start(&self.context.frontend, plan).await?;
@@ -160,7 +160,7 @@ impl Tour<'_> {
         Ok(leader)
     }
 
-    /// Explains why replica `id` could win `term`, and shows the log entry with which that term begins.
+    /// Explains why replica `id` won `term` and shows the term's first log entry.
     async fn explain_election(&self, id: ReplicaId, term: u64) -> Result<()> {
         self.console.text(&format!(
             "With its own vote, replica {id} got a majority. Each replica has one vote per term, so a term cannot have \
@@ -252,7 +252,7 @@ impl Tour<'_> {
         let Finished { code, output } = checked?;
         let passed = code == 0;
         self.console.command(&self.command_line(&arguments)).await?;
-        // The table of all checks matters only if one has failed.
+        // The full table matters only if a check failed.
         let verdict = format!("...\n{}", output.lines().last().unwrap_or_default());
         self.console.output(if passed { &verdict } else { &output }).await?;
         let count = self.acknowledged.len();
@@ -266,7 +266,7 @@ impl Tour<'_> {
             .await
     }
 
-    /// Reads the order that the trade with this key has made. Fails if the key is unknown or the trade was rejected.
+    /// Reads the order created by the trade with this key. Fails if the key is unknown or the trade was rejected.
     pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
         let frontend = &self.context.frontend;
         match frontend.get_order_by_key(key).await.map_err(|failure| explained(frontend, &failure))?.data {
@@ -275,8 +275,7 @@ impl Tour<'_> {
         }
     }
 
-    /// The health report of the current leader. If several replicas claim to lead, the one with the highest term is the
-    /// current leader.
+    /// The current leader's health. If several replicas claim leadership, the highest term wins.
     pub(super) async fn leader(&self) -> Result<Health> {
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
@@ -304,9 +303,8 @@ pub(super) async fn find_entry(replica: &Replica, key: &IdempotencyKey, mut afte
     }
 }
 
-/// Whether `logged`, a key as the log shows it, stands for the `key` that the client sent. If the client has a token,
-/// the log puts the name of the token and a control character before the key. The key itself cannot contain a control
-/// character.
+/// Whether `logged`, a key as the log shows it, matches the `key` that the client sent. If the client has a token, the
+/// log prefixes the key with the token name and a control character. The key itself cannot contain a control character.
 fn has_key(logged: &Value, key: &str) -> bool {
     let prefix = logged.as_str().and_then(|logged| logged.strip_suffix(key));
     prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with(char::is_control))

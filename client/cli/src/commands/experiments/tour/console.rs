@@ -13,7 +13,7 @@ use crate::output::{
 
 /// The rows of a page. The Enter prompt needs the other three of the 24.
 const PAGE_ROWS: usize = 21;
-/// A command begins on the next page unless this many rows are left for it and its output.
+/// A command starts on the next page unless this many rows are left for it and its output.
 const COMMAND_ROWS: usize = 4;
 
 /// Prints the text of the tour. With `--output json`, the text goes to stderr.
@@ -39,7 +39,7 @@ impl Console {
         self.pause().await
     }
 
-    /// Waits for Enter, unless the tour runs without pauses. Fails if stdin ends.
+    /// Waits for Enter, unless the tour runs without pauses. Fails on EOF.
     pub(super) async fn pause(&self) -> Result<()> {
         if self.rows.replace(0) > 0 && self.pauses {
             print_note("\nPress Enter to continue, or Ctrl-C to stop.");
@@ -55,13 +55,13 @@ impl Console {
         self.print(&format!("\n{bold}$ {command}{normal}")).await
     }
 
-    /// Prints the output of a command, indented by two spaces. A line that is too long continues after four.
+    /// Prints the output of a command, indented by two spaces. Wrapped lines are indented by four.
     pub(super) async fn output(&self, text: &str) -> Result<()> {
         let indented = |line: &str| {
             if line.len() + 2 <= COLUMNS {
                 return format!("  {line}").trim_end().to_owned();
             }
-            // Keep the columns at the beginning of a table's row.
+            // Preserve the leading columns of a table row.
             let last_gap = line.rfind("  ").filter(|gap| *gap < COLUMNS / 2);
             let (columns, rest) = line.split_at(last_gap.map_or(0, |gap| gap + 2));
             let indent = " ".repeat(columns.len().max(2) + 2);
@@ -88,7 +88,7 @@ impl Console {
         Ok(())
     }
 
-    /// Ends the page, unless it has room for this many more rows.
+    /// Ends the page unless this many more rows fit.
     async fn make_room(&self, rows: usize) -> Result<()> {
         if self.rows.get() + rows > PAGE_ROWS { self.pause().await } else { Ok(()) }
     }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | 1. Make a trade, 2. Find the trade in the log | `chapters.rs` |
 //! | 3. Kill the leader, 4. Restart the killed replica | `chapters.rs` |
-//! | 5. Cut the network | `partition.rs` |
+//! | 5. Partition the network | `partition.rs` |
 //! | 6. Lose the majority | `quorum.rs` |
 //! | 7. Check all data | `chapters.rs` |
 //!
@@ -18,15 +18,16 @@
 //! as a child process, so the user sees the real output of each command. `console.rs` prints the text in pages, and
 //! waits for Enter.
 //!
-//! If `bazaar cluster` has started the replicas, the tour kills, isolates and restores them through a `FaultGuard`. In
-//! any other cluster, it asks the user to kill and start them, and skips chapter 5. With `--yes` there is no user to
-//! ask, so it then skips chapters 3 to 6.
+//! If `bazaar cluster` started the replicas, the tour kills, isolates and restores them through a `FaultGuard`. In any
+//! other cluster, it asks the user to kill and start them, and skips chapter 5. With `--yes` there is no user to ask,
+//! so it then skips chapters 3 to 6.
 //!
 //! # Invariants
 //!
-//! - The tour restores every replica that it has killed or isolated itself, even after an error or Ctrl-C.
-//! - No guarantee depends on the text that a command prints. The tour decides from exit codes and from its own requests.
-//! - Every order that is acknowledged during the tour is remembered, and the last chapter looks for all of them.
+//! - The tour restores every replica that it killed or isolated, even after an error or Ctrl-C.
+//! - No guarantee depends on the text that a command prints. The tour decides from exit codes and from its own
+//!   requests.
+//! - The tour records every acknowledged order, and the last chapter verifies them all.
 //! - A violated guarantee does not end the tour, but makes the command fail at the end.
 //!
 //! # Example
@@ -37,7 +38,7 @@
 //! $ bazaar buy demo-3fa91c 3 --key tour-12
 //!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12
 //! $ bazaar buy demo-3fa91c 3 --key tour-12
-//!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12 (used before; this is the order from then)
+//!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12 (used before; this is the original order)
 //! ```
 //!
 //! Then it sends the trade a third time itself. The guarantee "a retry does not trade twice" passes if that response is
@@ -92,7 +93,7 @@ use crate::{
 
 /// The tour needs this many replicas, because a smaller cluster does not survive the loss of one.
 const REPLICAS_MIN: usize = 3;
-/// How long to wait until the user has killed or started a replica.
+/// How long to wait for the user to kill or start a replica.
 const USER_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -177,7 +178,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     Ok(())
 }
 
-/// The result of a tour: one row for each guarantee that it has checked.
+/// The result of a tour: one row per guarantee checked.
 #[derive(Debug, Serialize)]
 struct TourReport {
     guarantees: Vec<Row>,
@@ -198,7 +199,7 @@ impl Report for TourReport {
     }
 }
 
-/// Suggests what to do after the tour. Only in a local cluster (`is_local`) can a command or a button cause faults.
+/// Suggests next steps. Commands and dashboard controls can inject faults only in a local cluster (`is_local`).
 fn next_steps(is_local: bool) -> String {
     let follow = hint::command("log").arguments("--follow");
     let faults = if is_local {
@@ -284,7 +285,7 @@ impl Tour<'_> {
             .await
             .context("cannot run bazaar as a child process")?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        // The note about a wait is of no use once the wait is over.
+        // The "waiting" note is useless once the wait is over.
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("waiting for ")).collect();
         Ok(Finished { code: output.status.code().unwrap_or(-1), output: lines.join("\n") })
     }
@@ -296,21 +297,21 @@ impl Tour<'_> {
         Ok(())
     }
 
-    /// Runs `bazaar log` to show up to `limit` log entries of replica `id`, beginning with the entry at index `first`.
+    /// Runs `bazaar log` to show up to `limit` log entries of replica `id`, starting at index `first`.
     async fn show_log(&self, id: ReplicaId, first: u64, limit: u64) -> Result<()> {
         let [id, after, limit] = [id, first.saturating_sub(1), limit].map(|number| number.to_string());
         self.bazaar(&["log", "--replica", &id, "--after", &after, "--limit", &limit]).await.map(drop)
     }
 
-    /// Prints the steps of the failover that began `term`, with their times counted from the fault at `since`. Without
-    /// that time, they count from the first step.
+    /// Prints the steps of the failover that started `term`. Times are relative to the fault at `since`, or to the
+    /// first step if that is unknown.
     async fn show_failover(&self, term: u64, since: Option<UnixMs>) -> Result<()> {
         let failover = election::failover_to(term, &self.replicas).await.context("no replica reports the election")?;
         let first_step = failover.steps.first().map_or(failover.elected, |step| step.at);
         self.console.output(&election::text(&election::lines(&failover.steps, since.unwrap_or(first_step)))).await
     }
 
-    /// Prints the command that causes a fault of replica `id`, and its `outcome`.
+    /// Prints the command that injects a fault into replica `id`, and its `outcome`.
     async fn show_fault(&self, verb: Verb, id: ReplicaId, outcome: &Outcome) -> Result<()> {
         self.console.command(&command_line(verb, Name::Replica(id))).await?;
         self.console.output(&outcome.message).await
@@ -341,7 +342,7 @@ impl Tour<'_> {
             Some(guard) => message = guard.restore(id).await?,
             None => {
                 self.wait_for_user(id, verb).await?;
-                // The user takes any time, and the replica may have another clock.
+                // The user may take arbitrarily long, and the replica's clock may differ.
                 let events = self.replica(id)?.raft().await.map(|view| view.events).unwrap_or_default();
                 since = events.iter().rfind(|event| event.is_return()).map_or(since, |event| event.unix_ms as UnixMs);
             }
@@ -356,7 +357,7 @@ impl Tour<'_> {
     /// fails after [`USER_TIMEOUT`].
     async fn wait_for_user(&self, id: ReplicaId, verb: Verb) -> Result<()> {
         let should_run = verb == Verb::Restart;
-        // With systemd the user must use `stop`, because systemd would restart a killed process at once.
+        // With systemd the user must use `stop`, because systemd would restart a killed process immediately.
         let (compose, systemd) = if should_run { ("start", "start") } else { ("kill", "stop") };
         self.console.text(&format!("Now {compose} replica {id} in another terminal, with one of these:")).await?;
         let commands = format!("docker compose {compose} order-{id}\nsudo systemctl {systemd} bazaar-order-raft@{id}");
@@ -377,8 +378,8 @@ impl Tour<'_> {
     }
 }
 
-/// The arguments of `bazaar buy`. A stock whose name begins with a hyphen would be taken for a flag, so such a name
-/// comes after `--`, which ends the flags.
+/// The arguments of `bazaar buy`. A stock name that starts with a hyphen goes after `--` so that it is not parsed as a
+/// flag.
 fn buy_arguments<'a>(stock: &'a StockName, quantity: &'a str, key: &'a IdempotencyKey) -> Vec<&'a str> {
     let stock = stock.as_str();
     if stock.starts_with('-') {
@@ -388,15 +389,15 @@ fn buy_arguments<'a>(stock: &'a StockName, quantity: &'a str, key: &'a Idempoten
     }
 }
 
-/// An idempotency key for the next trade, made from the index of the last log entry. The key is short enough to read,
-/// and no earlier tour has used it, because each trade makes the log longer.
+/// An idempotency key for the next trade, derived from the last log index. The key is short enough to read, and no
+/// earlier tour has used it, because each trade grows the log.
 fn key_after(log_end: u64) -> IdempotencyKey {
     IdempotencyKey::new(&format!("tour-{log_end}")).expect("short ASCII text")
 }
 
-/// Opens the cluster that `bazaar cluster` has started in the data directory. Returns `None` if the replicas were
-/// started in another way, for example by Docker or systemd. Fails if no replica runs at all, or if only some replicas
-/// of the local cluster run.
+/// Opens the cluster that `bazaar cluster` started in the data directory. Returns `None` if the replicas were started
+/// in another way, for example by Docker or systemd. Fails if no replica is running, or if only some replicas of the
+/// local cluster are.
 async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]) -> Result<Option<LocalCluster>> {
     let opened = args.open(context);
     let is_local = |replica: &Replica| match &opened {
@@ -409,7 +410,7 @@ async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]
     if runs_elsewhere {
         return Ok(None);
     }
-    // If no replica runs at all, one of the next two errors tells the user how to start a cluster.
+    // If no replica is running, one of the next two errors tells the user how to start a cluster.
     let cluster = opened?;
     cluster.must_run_all(replicas)?;
     Ok(Some(cluster))

@@ -7,10 +7,10 @@ use bazaar_shop::IdempotencyKey;
 use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
 use crate::{api::admin::wait_healthy, local_cluster::Verb};
 
-const TITLE: &str = "5 of 7: Cut the network";
+const TITLE: &str = "5 of 7: Partition the network";
 const QUANTITY: &str = "5";
-/// How many times the chapter tries to get a trade into the log of an isolated leader. Such a leader accepts trades for only
-/// about half a second, and on a busy machine the trade can arrive later.
+/// How many times the chapter tries to get a trade into the log of an isolated leader. Such a leader accepts trades for
+/// only about half a second, and on a busy machine the trade can arrive later.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Tour<'_> {
@@ -51,8 +51,8 @@ impl Tour<'_> {
     }
 
     /// Shows how the new leader overwrites `stranded`, the log entry that the isolated leader could not commit, when
-    /// the two are connected again. `old` is the health report of the isolated leader from before the partition, and `key` is
-    /// the key of the trade in that entry.
+    /// the two are connected again. `old` is the health report of the isolated leader from before the partition, and
+    /// `key` is the key of the trade in that entry.
     async fn follow_the_entry(&mut self, old: &Health, stranded: &EntryView, key: &IdempotencyKey) -> Result<()> {
         let Health { id, term, .. } = *old;
         let index = stranded.index;
@@ -78,7 +78,7 @@ impl Tour<'_> {
         self.console.pause().await?;
         self.restore(id, Verb::Heal).await?;
         self.show_log(id, index, 2).await?;
-        let now = self.replica(id)?.log(index - 1, 1).await?.pop().context("the log has lost its end")?;
+        let now = self.replica(id)?.log(index - 1, 1).await?.pop().context("the log is shorter than expected")?;
         self.guarantee(
             "an entry without a majority is overwritten",
             !stranded.committed && now.term > term,

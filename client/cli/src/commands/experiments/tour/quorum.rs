@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Tour<'_> {
     /// Kills followers until the leader has no majority, and sends a trade, which gets no result. Then restarts the
-    /// followers, and retries the trade with the same key to show that it makes one order.
+    /// followers, and retries the trade with the same key to show that it creates one order.
     pub(super) async fn lose_the_majority(&mut self) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
@@ -35,7 +35,7 @@ impl Tour<'_> {
         for id in &victims {
             kills.extend(self.kill(*id).await?.map(|outcome| (*id, outcome)));
         }
-        // The leader soon notices that it is alone, so the trade does not wait for the printing.
+        // The leader soon notices that it is alone, so send the trade before printing.
         let show_commands = async {
             for (id, outcome) in &kills {
                 self.show_fault(Verb::Kill, *id, outcome).await?;
@@ -96,8 +96,7 @@ impl Tour<'_> {
     }
 }
 
-/// Chooses the followers to kill: just enough that the remaining replicas lack a majority. The choice begins at the end
-/// of `replicas`.
+/// Chooses just enough followers to kill to break the quorum, starting from the end of `replicas`.
 fn victims(replicas: &[ReplicaId], leader: ReplicaId) -> Vec<ReplicaId> {
     let majority = replicas.len() / 2 + 1;
     let followers = replicas.iter().rev().copied().filter(|id| *id != leader);

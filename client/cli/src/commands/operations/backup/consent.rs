@@ -3,8 +3,9 @@
 //! The guard compares the new data with the cluster at the configured addresses. It is stateless, so it works from any
 //! machine. If it cannot find out what would be lost, it asks for consent too.
 //!
-//! Consent names the cluster whose orders may be discarded. Every restore creates a cluster with a new id, so the same
-//! command, rerun from the shell history, cannot discard the orders made since, as long as any process reports that id.
+//! Consent identifies the cluster whose orders may be discarded. Every restore creates a cluster with a new id, so the
+//! same command, rerun from the shell history, cannot discard the orders created since, as long as any process reports
+//! that id.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -32,7 +33,7 @@ use crate::{
     },
 };
 
-/// Stands for the id of the old cluster if no process reports it.
+/// Placeholder for the old cluster's id if no process reports it.
 const UNKNOWN_CLUSTER: &str = "unknown";
 /// What a script passes when it reruns a restore of the same data that has passed this guard and stopped the replicas.
 const INTERRUPTED: &str = "interrupted";
@@ -53,7 +54,7 @@ pub(super) struct NewCluster<'a> {
     pub(super) is_complete: bool,
 }
 
-/// Orders of `cluster` that the new cluster lacks, or may lack.
+/// Orders of `cluster` that are, or may be, missing from the new cluster.
 struct Loss {
     cluster: String,
     description: String,
@@ -68,7 +69,8 @@ impl Loss {
 }
 
 impl Consent {
-    /// Fails, and deletes the new cluster, if it may lack acknowledged orders that the operator has not given up.
+    /// Fails, and deletes the new cluster, if it may be missing acknowledged orders that the operator has not agreed to
+    /// discard.
     pub(super) async fn check(&self, context: &Context, new: NewCluster<'_>) -> Result<()> {
         let error = match new.loss(context).await {
             Ok(None) => return Ok(()),
@@ -133,8 +135,8 @@ impl NewCluster<'_> {
             bail!(CliError::new(Exit::Refused, why));
         }
 
-        // Stopped replicas may have newer orders on their disks. The catalog can name their cluster, but its stocks prove
-        // nothing, because trades continue while it is down.
+        // Stopped replicas may have newer orders on their disks. The catalog can identify their cluster, but its stocks
+        // prove nothing, because trades continue while it is down.
         let catalog = stocks_at(caller, &caller.url(&config.catalog.service, ""), ReadConsistency::StaleOk).await;
         let local_file = implied_data(&context.config_path()).join(CLUSTER_ID_FILE);
         let cluster = (catalog.ok().and_then(|(_, cluster)| cluster))
@@ -159,7 +161,7 @@ impl NewCluster<'_> {
         let directory = self.data.join(format!("replica-{}", replica.id));
         let mut at_least = 0;
         let mut at_most = orders.min(self.restored.orders);
-        // Usually one history continues the other.
+        // Usually one history is a prefix of the other.
         let mut number = at_most;
         while at_least < at_most {
             let job = ["digest".into(), "--".into(), directory.clone().into(), number.to_string().into()];

@@ -9,7 +9,7 @@
 //! - [`recover`] does the same from the data directories of stopped replicas, which may be corrupt.
 //!
 //! The last two delegate to the replica binary, because only it can open the databases. Both
-//! ask for `consent` if the new cluster would lack acknowledged orders.
+//! ask for `consent` if the new cluster would be missing acknowledged orders.
 //!
 //! A backup file gets its final name only after it has been verified and fsynced. Old backups are deleted only after
 //! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
@@ -176,7 +176,7 @@ async fn save(
         series::prune(path, &file, keep, async |old| series::supersedes(&verified.manifest, source, old).await).await?;
     if unrelated > 0 && context.printer.format == Format::Table {
         let count = counted(unrelated as u64, "backup");
-        print_note(&format!("also kept {count} that may have orders which this cluster lacks; delete those by hand"));
+        print_note(&format!("also kept {count} that may have orders missing from this cluster; delete them manually"));
     }
     Ok((file, verified))
 }

@@ -80,7 +80,7 @@ impl Report for RecoverReport {
     }
 }
 
-/// Describes which orders and changes the recovered cluster may lack, and why.
+/// Describes which orders and changes the recovered cluster may be missing, and why.
 fn missing(recovered: &Recovered) -> String {
     let Recovered { restored, complete, unread_voters, lost_through, committed_orders, last_order_time, .. } =
         recovered;
@@ -129,7 +129,7 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     context.printer.print(&report);
     ensure!(
         report.recovered.lost_through.is_none(),
-        "the new cluster lacks the log entries after index {}; start it only if no other directory or backup has more",
+        "the new cluster is missing log entries after index {}; start it only if no other directory or backup has more",
         report.recovered.restored.index
     );
     Ok(())

@@ -68,7 +68,7 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     if !hint::is_local() {
         return "no replica uses this data until a restore script (docs/guides/backup.md) has put it in place".into();
     }
-    // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
+    // The credentials are in the old data directory. Without the flag, the new cluster would be unauthenticated.
     let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
     let stop = hint::command("cluster stop");
     let start = hint::command("cluster start").data(data);

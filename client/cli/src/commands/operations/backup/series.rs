@@ -16,10 +16,10 @@ use time::OffsetDateTime;
 
 use crate::api::admin::Replica;
 
-/// The form of a backup's file name, with 0 in place of each digit. Sorting such names sorts the backups by time.
+/// The backup file name pattern, with 0 in place of each digit. Sorting such names sorts the backups by time.
 const PATTERN: &str = "orders-0000-00-00T000000.000Z.backup";
-/// The name of a backup while it is being written. It is always the same, so the next run overwrites what an
-/// interrupted run has left.
+/// The name of a backup while it is being written. It is always the same, so the next run overwrites an interrupted
+/// run's leftovers.
 pub(super) const PARTIAL: &str = "orders.backup.partial";
 
 /// The file name for a backup that is taken at this time.
@@ -78,7 +78,7 @@ fn others(directory: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     Ok(others)
 }
 
-/// Deletes the oldest backups in `directory` until `keep` are left. The backup `new` always stays, even if a wrong clock
+/// Deletes the oldest backups in `directory` until `keep` are left. The backup `new` always stays, even if clock skew
 /// makes it look old.
 ///
 /// `supersedes` says whether `new` contains everything in an older file. If it does not, that file is neither counted

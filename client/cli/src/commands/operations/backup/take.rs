@@ -52,8 +52,8 @@ const PRIVATE: u32 = 0o600;
 
 type Chunk = io::Result<Bytes>;
 
-/// Downloads a backup from `replica`, or from any suitable replica if none is named. `write` reads the bytes, verifies
-/// them and stores them. It runs on its own thread, so it may block.
+/// Downloads a backup from `replica`, or from any suitable replica if none is specified. `write` reads the bytes,
+/// verifies them and stores them. It runs on its own thread, so it may block.
 pub(super) async fn take(
     context: &Context,
     replica: Option<ReplicaId>,
@@ -75,20 +75,20 @@ async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Resu
 }
 
 /// Asks each replica in turn for a backup, until one agrees. A replica refuses unless it has all acknowledged
-/// orders. While the cluster is unavailable, this keeps trying for [`CHOICE_TIMEOUT`].
+/// orders. While the cluster is unavailable, this retries for [`CHOICE_TIMEOUT`].
 async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
     let replicas = Replica::all(config, caller);
     let started = Instant::now();
     loop {
         let responses = join_all(replicas.iter().map(Replica::health)).await;
         must_be_permitted(&responses)?;
-        // Prepare the error for the case that no replica is ready. If a replica refuses, its error replaces this one.
+        // Prepare the error in case no replica is ready. If a replica refuses, its error replaces this one.
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
                 format!("no replica responds ({failure}); see {}", hint::quoted("status"))
             }
             _ => format!(
-                "a backup needs a leader with a quorum; see {}, or {} if replicas are lost for good",
+                "a backup needs a leader with a quorum; see {}, or {} if replicas are permanently lost",
                 hint::quoted("status"),
                 hint::quoted("recover")
             ),
@@ -122,7 +122,7 @@ async fn receive(
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     let writing = spawn_blocking(move || write(ChunkReader { receiver, current: Bytes::new() }));
     loop {
-        // The outer result says whether the timeout has passed, and the inner one whether the connection has failed. A
+        // The outer result reports a timeout, and the inner one a connection failure. A
         // chunk of `None` is the end of the response.
         let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
             Ok(Ok(Some(chunk))) => Ok(chunk),
@@ -178,7 +178,7 @@ impl<R: Read> Read for Tee<'_, R> {
     }
 }
 
-/// Copies a backup to `output`, and verifies its checksums on the way. Blocks.
+/// Copies a backup to `output` while verifying its checksums. Blocks.
 fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
     read_archive(Tee { input, output }, &mut NullSink).map_err(|error| match error {
         // "Unreadable" would mislead, because no file is read here. Return the inner error, which says whether
@@ -189,7 +189,7 @@ fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
 }
 
 /// Writes a backup to stdout while verifying it. A closed pipe is an error here, because the reader would have
-/// only a part of the backup. Blocks.
+/// a truncated backup. Blocks.
 pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use stdout")?);
     let verified = copy_verified(input, &output)?;
@@ -224,8 +224,8 @@ impl DraftFile {
     /// is writing to `partial`.
     pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
         let shown = partial.display();
-        // Another command may be writing to this file, so do not truncate the file before the lock is taken. What an
-        // interrupted backup has left is discarded below.
+        // Another command may be writing to this file, so do not truncate the file before the lock is taken. Leftovers
+        // of an interrupted backup are discarded below.
         let output = File::options().create(true).write(true).truncate(false).mode(PRIVATE).open(&partial);
         let output = output.with_context(|| format!("cannot write {shown}"))?;
         match output.try_lock() {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     fn archive() -> Vec<u8> {
-        // The bytes differ, so that chunks in a wrong order change the checksum.
+        // The bytes differ, so that reordered chunks change the checksum.
         let content: Vec<u8> = (0..251).cycle().take(300_000).collect();
         let manifest = Manifest {
             cluster_id: "c".into(),
@@ -385,7 +385,7 @@ mod tests {
     fn a_backup_is_synced_before_it_gets_its_name() {
         let directory = tempfile::tempdir().unwrap();
         let mut draft = DraftFile::begin(&directory.path().join("backup")).unwrap();
-        // This file takes every write, but cannot be synced.
+        // This file accepts every write, but cannot be synced.
         draft.output = File::options().write(true).open("/dev/null").unwrap();
         let error = draft.fill(&archive()[..]).unwrap_err().to_string();
         assert!(error.starts_with("cannot sync"), "{error}");

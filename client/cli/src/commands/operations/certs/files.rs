@@ -29,7 +29,7 @@ impl NewFile {
         Self { path, text, mode: 0o644 }
     }
 
-    /// A file that everybody may read and execute.
+    /// A file that is world-readable and executable.
     pub(crate) fn script(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o755 }
     }
@@ -45,7 +45,7 @@ impl NewFile {
     }
 }
 
-/// Deletes files that a failed or interrupted write has left behind. Ignores errors, so that they do not hide the
+/// Deletes files that a failed or interrupted write left behind. Ignores errors, so that they do not hide the
 /// original failure.
 fn remove<'a>(paths: impl IntoIterator<Item = &'a Path>) {
     for path in paths {
@@ -111,8 +111,8 @@ fn keep_readers(file: &NewFile, draft: &Path) -> Result<()> {
     if chown(draft, Some(old.uid()), Some(old.gid())).is_err() {
         return Ok(());
     }
-    // Keep the old permissions, but allow no more than the file's default mode plus reading by the group (0o040). So a
-    // new key does not inherit the mistake of being readable by all.
+    // Keep the old permissions, but allow no more than the file's default mode plus group read access (0o040). So a
+    // new key does not inherit world-readable permissions.
     let permissions = fs::Permissions::from_mode(old.mode() & (file.mode | 0o040));
     fs::set_permissions(draft, permissions).with_context(|| format!("cannot write {}", draft.display()))
 }

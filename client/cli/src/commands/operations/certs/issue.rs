@@ -16,7 +16,7 @@ use x509_parser::parse_x509_certificate;
 use super::Subject;
 use bazaar_runtime::security::tls::hosts::names_of;
 
-/// The common name of every CA that the CLI creates. Only their keys tell two CAs apart. Renewal rebuilds the issuer
+/// The common name of every CA that the CLI creates. Only their keys distinguish two CAs. Renewal rebuilds the issuer
 /// from this name, so changing it would break existing CAs.
 const NAME: &str = "stock bazaar authority";
 const CA_DAYS: u32 = 3_650;

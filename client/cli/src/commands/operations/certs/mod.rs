@@ -1,8 +1,8 @@
 //! `bazaar certs`: a CA for the configured processes.
 //!
-//! With TLS, every process needs a certificate that names its role, such as `replica-2`, and the hosts at which others
-//! reach it. This command derives those names from the configuration, so that an operator needs no other tool. It only
-//! writes files. Running processes reload them automatically.
+//! With TLS, every process needs a certificate that identifies its role, such as `replica-2`, and the hosts at which
+//! others reach it. This command derives those names from the configuration, so that an operator needs no other tool.
+//! It only writes files. Running processes reload them automatically.
 //!
 //! # How the parts work together
 //!
@@ -182,7 +182,7 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     Ok(())
 }
 
-/// Gives every process of the configuration a new certificate. Creates the CA if `dir` has none.
+/// Gives every configured process a new certificate. Creates the CA if `dir` has none.
 pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
     // loopback, so make the certificates valid for the loopback names too.
@@ -196,7 +196,7 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether `init` has nothing left to do: the CA exists, and every subject has a key and a certificate for all
+/// Whether `init` would be a no-op: the CA exists, and every subject has a key and a certificate for all
 /// its hosts.
 fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
     let dir = &args.directory.dir;
@@ -261,7 +261,7 @@ fn certificate_of(dir: &Path, identity: Identity) -> PathBuf {
     dir.join(format!("{identity}.pem"))
 }
 
-/// Lists who gets a certificate: all processes of the configuration, the operator and the monitor. The certificate of a
+/// Lists who gets a certificate: all configured processes, the operator and the monitor. The certificate of a
 /// process is valid for its configured addresses and for `more_hosts`. Wildcard addresses such as 0.0.0.0 are skipped,
 /// because clients cannot connect to them.
 fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {

@@ -1,4 +1,4 @@
-//! Checks all orders in one pass: their numbers have no gaps, their keys are unique, the versions of each stock grow,
+//! Checks all orders in one pass: their numbers have no gaps, their keys are unique, each stock's versions increase,
 //! and no acknowledged order is lost. Only a hash of each order's key stays in memory.
 
 use std::{
@@ -13,7 +13,7 @@ use crate::{load::record::Records, output::verdicts::Row};
 
 /// The name of the check that order numbers are consecutive.
 const NO_GAPS: &str = "order numbers have no gaps";
-/// Each check remembers at most this many problems.
+/// Each check records at most this many problems.
 const PROBLEMS_MAX: usize = 100;
 
 /// Checks the orders of a cluster. Pass each order to [`Self::take`], from the first on, and then call [`Self::rows`].
@@ -30,9 +30,9 @@ pub struct OrderAudit {
     records: Records,
     /// The number of acknowledged orders at the start of the audit.
     records_count: usize,
-    /// Descriptions of the places where order numbers are not consecutive.
+    /// Descriptions of gaps in the order numbers.
     gaps: Vec<String>,
-    /// Descriptions of the orders that have the key of an earlier order.
+    /// Descriptions of orders with a duplicate key.
     doubles: Vec<String>,
     /// Descriptions of the orders that did not raise the version of their stock.
     versions: Vec<String>,
@@ -96,8 +96,8 @@ impl OrderAudit {
         *highest = version.max(*highest);
     }
 
-    /// Returns the result of each check, after all orders have been taken. `wanted` is the number of orders that the
-    /// replicas have; it is a failure if the audit has seen fewer.
+    /// Returns the result of each check, after all orders have been processed. `wanted` is the number of orders that
+    /// the replicas have; it is a failure if the audit has seen fewer.
     pub fn rows(&self, wanted: u64) -> Vec<Row> {
         let mut gaps = self.gaps.clone();
         if self.last_number < wanted {

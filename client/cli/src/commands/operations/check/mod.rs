@@ -88,8 +88,8 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let config = context.cluster()?;
     let (mut records, recorded_cluster) =
         args.records.as_deref().map_or_else(|| Ok((Records::new(), None)), read_records)?;
-    // Records of another cluster would all be reported as lost orders. So drop them, and keep one failed row in
-    // `foreign` that names the real mistake.
+    // Records from another cluster would all be reported as lost orders. So drop them, and keep one failed row in
+    // `foreign` that reports the real cause.
     let mut foreign = None;
     if let Some(recorded) = recorded_cluster
         && let Some(current) = context.frontend.cluster_id().await
@@ -105,7 +105,8 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     must_have_access(&context.frontend, &all).await?;
     must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, args.allow_unreachable).await;
-    // A token that is bound to one account sees only that account's events, so what it misses is not a fault in the data.
+    // A token that is bound to one account sees only that account's events, so what it misses is not a fault in the
+    // data.
     if rows.iter().any(|row| !row.passed) && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
         bail!(CliError::new(Exit::Refused, message));
@@ -225,7 +226,7 @@ async fn read_inventories(reachable: &[Replica]) -> Inventories {
 
 /// Reads every copy of the stocks: first those of the catalog and the frontend, then those of the replicas.
 async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
-    // Accept stale values from the catalog. A distant or slow catalog gets no lease and so refuses current reads, but
+    // Accept stale values from the catalog. A distant or slow catalog gets no lease and so rejects current reads, but
     // its copy can still be compared.
     let (catalog, frontend) = join(
         stocks_at(frontend.caller(), &frontend.caller().url(catalog, ""), ReadConsistency::StaleOk),

@@ -54,7 +54,7 @@ pub struct Rebuilt<'a> {
 }
 
 impl<'a> Rebuilt<'a> {
-    /// Starts with no events. A replica that has no events yet is compared at once.
+    /// Starts with no events. A replica that has no events yet is compared immediately.
     pub fn new(inventories: &'a Inventories) -> Self {
         let mut rebuilt = Self { inventories, sums: BTreeMap::new(), last_number: 0, problems: Vec::new() };
         rebuilt.compare();
@@ -134,7 +134,7 @@ fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName,
                 "{name}: the events give {} on hand and {} held, but it has {on_hand} and {held}",
                 sums.on_hand, sums.held
             ))
-        // A stock's `trade_volume` stops growing at its maximum, so cap the sum in the same way.
+        // A stock's `trade_volume` saturates at its maximum, so cap the sum in the same way.
         } else if i128::from(trade_volume) != sums.volume.min(STOCK_QUANTITY_MAX.into()) {
             Some(format!("{name}: the volume of all orders is {}, but trade_volume is {trade_volume}", sums.volume))
         } else if version < sums.version {
@@ -185,7 +185,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
             }
         };
         // Find the first stock of which this process has an impossible copy. `first` is the stock as it was before the
-        // reads, and `last` is its newest version. A copy of `None` means that the process lacks the stock.
+        // reads, and `last` is its newest version. A copy of `None` means that the process is missing the stock.
         let difference = newest.iter().find_map(|(name, (id, last))| {
             let copy = stocks.remove(name);
             let first = earlier.get(name).map(|(_, stock)| *stock);

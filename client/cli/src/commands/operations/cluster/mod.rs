@@ -319,7 +319,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
 }
 
 /// Says that the selected cluster is not running. If a cluster with the same configuration runs in another data
-/// directory, the message names that directory, because the user probably means it.
+/// directory, the message mentions that directory, because the user probably means it.
 fn not_running(cluster: &LocalCluster) -> String {
     let message = format!("no cluster is running in {}", cluster.data().display());
     match running_data(&cluster.context) {

@@ -29,7 +29,7 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     ensure!(directory.is_bootstrapped(), "the cluster in {} was never ready; start it first", directory.path.display());
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
     let lock = directory.lock().await?;
-    // If the replica already waits with an empty directory, an earlier replacement was interrupted. Then skip the
+    // If the replica is already waiting with an empty directory, an earlier replacement was interrupted. Then skip the
     // restart, and continue with the membership change.
     if !is_joining(context, &config, id).await {
         members::must_be_expendable(context, id).await?;
@@ -41,7 +41,7 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     cluster.wait_ready(&[name], &config).await
 }
 
-/// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user has named
+/// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user specified
 /// the wrong replica.
 async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
     let directory = &cluster.directory;

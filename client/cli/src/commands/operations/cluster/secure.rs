@@ -22,7 +22,7 @@ use crate::{
 /// The shell command that removes the environment variables which the script [`VARIABLES_FILE`] sets.
 pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
 
-/// Makes sure that `directory` has the credentials of a secure local cluster. The CA and the token are
+/// Ensures that `directory` has the credentials of a secure local cluster. The CA and the token are
 /// created only once. The certificates are reissued on every call, because the configuration may have gained a
 /// replica or a host.
 pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {

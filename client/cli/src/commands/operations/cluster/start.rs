@@ -80,7 +80,7 @@ impl Report for StartReport {
 }
 
 /// Starts all processes that are not running, and waits until the cluster is ready. If that fails, it stops the
-/// processes that it has started.
+/// processes it started.
 pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()> {
     let LocalCluster { context, directory } = cluster;
     let config = context.cluster()?;
@@ -161,7 +161,7 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     let config = context.cluster()?;
     let lock = directory.lock().await?;
     cluster.must_have_its_data()?;
-    // Check everything before stopping any process, so that a mistake in the configuration leaves the cluster running.
+    // Check everything before stopping any process, so that a configuration error leaves the cluster running.
     let args = StartArgs { frontends: None, secure: false };
     directory.choose_cluster_id()?;
     prepare_credentials(cluster, &config, &args)?;
@@ -177,8 +177,8 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     start(cluster, &args).await
 }
 
-/// Creates or renews the certificates and the token, if the user gave `--secure` now or at an earlier start. A cluster
-/// stays secure, so that forgetting the flag once does not open it to everybody.
+/// Creates or renews the certificates and the token, if the user passed `--secure` now or at an earlier start. A
+/// cluster stays secure, so that forgetting the flag once does not open it to everybody.
 fn prepare_credentials(cluster: &LocalCluster, config: &ClusterConfig, args: &StartArgs) -> Result<()> {
     if !args.secure && Credentials::of(&cluster.directory).is_none() {
         return Ok(());
@@ -221,7 +221,7 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
     for number in 1..=frontends {
         urls.push(cluster.url_of(Name::Frontend(number), "public", &config).await?);
     }
-    // The dashboard can be switched off, so request one of its files to find out whether it is on.
+    // The dashboard can be disabled, so probe one of its files.
     let style = caller.get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
     // The dashboard has control buttons only if other machines cannot reach the frontend. So add the token for those

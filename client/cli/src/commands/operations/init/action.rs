@@ -22,7 +22,7 @@ pub(super) enum InitAction {
         /// later.
         outsiders: Vec<ReplicaId>,
     },
-    /// A replica does not respond, and it might belong to a cluster. Ask again later. The text names that replica.
+    /// A replica does not respond, and it might belong to a cluster. Retry later. The text identifies that replica.
     Wait(String),
     /// The replicas are empty, but the catalog or a frontend remembers a cluster, so a new one must not be created. If
     /// that process has just been stopped, the replicas need a moment to notice it.
@@ -31,7 +31,7 @@ pub(super) enum InitAction {
     Fail(String),
 }
 
-/// The replicas that have stored the plan for a new cluster, but were not yet told to begin with it.
+/// The replicas that have stored the plan for a new cluster, but were not yet told to start it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Unfinished {
     pub(super) plan: BootstrapPlan,
@@ -95,7 +95,7 @@ fn finish(cluster_id: &str, responded: &[&BootstrapView]) -> InitAction {
     InitAction::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
 }
 
-/// Handles a plan that an interrupted `bazaar init` has stored, but that no replica has begun. The plan is used again,
+/// Handles a plan that an interrupted `bazaar init` has stored, but that no replica has started. The plan is reused,
 /// unless a replica has since received a new data directory or stored another plan.
 fn resume(plan: &BootstrapPlan, responded: &[&BootstrapView]) -> InitAction {
     let fits = |view: &&&BootstrapView| {
@@ -112,8 +112,8 @@ fn resume(plan: &BootstrapPlan, responded: &[&BootstrapView]) -> InitAction {
     }
 }
 
-/// Makes the plan for a new cluster. Its id is computed from the replicas' incarnations, the random numbers of their
-/// data directories. So two `bazaar init` commands that run at the same time arrive at the same plan.
+/// Creates the plan for a new cluster. Its id is computed from the replicas' incarnations, the random numbers of their
+/// data directories. So concurrent `bazaar init` commands compute the same plan.
 fn new_plan(replicas: &[ReplicaConfig], responded: &[&BootstrapView]) -> BootstrapPlan {
     let id = responded.iter().fold(0_u64, |id, view| id.rotate_left(16) ^ view.incarnation);
     let member = |(replica, view): (&ReplicaConfig, &&BootstrapView)| InitialMember {

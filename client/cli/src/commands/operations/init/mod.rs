@@ -42,7 +42,7 @@ use crate::{
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the replicas must have been responding before `init` trusts what they say about an earlier cluster. Within
-/// this time, a replica hears from the catalog and the frontends that run, and forgets those that have stopped.
+/// this time, a replica hears from the catalog and running frontends, and forgets those that have stopped.
 const OBSERVER_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
@@ -61,7 +61,6 @@ pub struct InitArgs {
 struct InitReport {
     cluster_id: String,
     /// Whether this call created the cluster, or finished an interrupted one.
-    #[serde(rename = "founded")]
     created: bool,
     /// Replicas that wait with empty data directories and are not members.
     outsiders: Vec<ReplicaId>,
@@ -83,7 +82,7 @@ impl Report for InitReport {
     }
 }
 
-/// Runs `bazaar init`. It polls the replicas until the cluster exists, the command must refuse, or `--wait-s` is over.
+/// Runs `bazaar init`. It polls the replicas until the cluster exists, the command must refuse, or `--wait-s` expires.
 pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     context.must_match_url().await?;
     let config = context.cluster()?;
@@ -107,7 +106,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         let is_uncertain = match action {
             InitAction::Refuse(_) => true,
             // A frontend can remember a cluster that the catalog has lost with its disk. So an unattended run waits for
-            // the frontends even if the catalog has been heard.
+            // the frontends even if the catalog has reported in.
             InitAction::Create(_) => args.unattended || !hears_catalog,
             _ => false,
         };
@@ -135,7 +134,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
                         )
                         .await;
                         ready.with_context(|| {
-                            format!("the cluster exists, but takes no trades yet (see {})", hint::quoted("status"))
+                            format!("the cluster exists, but accepts no trades yet (see {})", hint::quoted("status"))
                         })?;
                     }
                     return Ok(());
@@ -159,7 +158,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     }
 }
 
-/// Carries out an action by sending its steps to the replicas. An error says why that is not possible yet.
+/// Executes an action by sending its steps to the replicas. An error says why that is not possible yet.
 async fn run_action(replicas: &[Replica], action: InitAction) -> Result<InitReport> {
     match action {
         InitAction::Create(plan) => {

@@ -17,9 +17,9 @@ use crate::{
     },
 };
 
-/// Pause when there are no new entries.
+/// Poll interval when there are no new entries.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// Pause after a failed request.
+/// Backoff after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// One line of JSON output: a log entry, and the replica from which it was read.
@@ -60,7 +60,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
             Err(failure) if failure.is_denied() => return Err(failure.into()),
             Err(failure) => {
                 terminal::print_note(&format!("cannot read the log of replica {}: {failure}", replica.id));
-                // The replica may still look healthy and be chosen again, so pause to avoid a busy loop of failures.
+                // The replica may still look healthy and be chosen again, so back off to avoid a busy loop.
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }

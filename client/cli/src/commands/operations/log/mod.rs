@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// The maximum number of entries that one request asks for.
+/// The maximum number of entries per request.
 const ENTRIES_MAX: u64 = 1_000;
 /// How long to wait for another replica to say which entries it knows to be committed.
 const OPINION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ struct LogReport {
     purged: Option<u64>,
 }
 
-/// A log entry, together with what has become of it.
+/// A log entry and its commit state.
 #[derive(Debug, Serialize)]
 struct JudgedEntry {
     #[serde(flatten)]
@@ -182,7 +182,7 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
     log.corruption.map_or(Ok(()), |corruption| Err(anyhow!(corruption)))
 }
 
-/// The replicas whose log may be shown: the one that `--replica` names, or else all in the configuration.
+/// The replicas whose log may be shown: the one that `--replica` selects, or else all in the configuration.
 fn candidates(context: &Context, replica: Option<ReplicaId>) -> Result<Vec<Replica>> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
@@ -214,14 +214,15 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     Ok(())
 }
 
-/// Finds out whether each entry is committed. The replica that sent the entries may not know: a follower learns of a
-/// commit late, and an isolated leader never does. So this compares the doubtful entries with the logs of all replicas.
+/// Determines whether each entry is committed. The replica that sent the entries may not know: a follower learns of a
+/// commit late, and an isolated leader never does. So this compares the uncertain entries with the logs of all
+/// replicas.
 async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
     let mut logs = Vec::new();
     if entries.iter().any(|entry| !entry.committed) {
         let replicas = candidates(context, None)?;
         let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
-        // Leave out the replicas that have timed out or failed. Each of the two `flatten` calls drops one of these.
+        // Skip replicas that timed out or failed. Each of the two `flatten` calls drops one of these.
         logs.extend(views.into_iter().flatten().flatten().map(|view| view.log));
     }
     let judged = entries.into_iter().map(|entry| {

@@ -7,7 +7,7 @@ use crate::output::{counted, table, table_text};
 
 /// The summary of a log entry shows at most this many of its items.
 const ITEMS_SHOWN_MAX: usize = 3;
-/// An item of an unknown type is shown as JSON, cut off after this many characters.
+/// An item of an unknown type is shown as JSON, truncated after this many characters.
 const ITEM_CHARS_MAX: usize = 80;
 
 /// Formats log entries as a table. Each row has an entry's index, term, state, kind and content.
@@ -36,7 +36,7 @@ pub(super) fn row(entry: &EntryView, state: EntryState) -> [String; 5] {
 
 /// An entry as one line of `--follow`.
 pub(super) fn line(entry: &EntryView) -> String {
-    // `--follow` shows only committed entries, so the line leaves out the state.
+    // `--follow` shows only committed entries, so the line omits the state.
     let [index, term, _, kind, content] = row(entry, EntryState::Committed);
     format!("{index:>9}  {term:>4}  {kind:<10}  {content}")
 }

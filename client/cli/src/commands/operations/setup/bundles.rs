@@ -86,12 +86,12 @@ impl Materials {
         Ok(source)
     }
 
-    /// The host of each replica, as `cluster.toml` names it.
+    /// The host of each replica, as specified in `cluster.toml`.
     fn hosts(&self) -> impl Iterator<Item = &str> {
         self.config.replicas.iter().map(|replica| replica.service.host())
     }
 
-    /// Checks that each replica has a valid host of its own, and that the catalog runs on one of these hosts.
+    /// Checks that each replica has a valid, distinct host, and that the catalog runs on one of these hosts.
     fn check_hosts(&self) -> Result<()> {
         for ReplicaConfig { id, service, peers, admin } in &self.config.replicas {
             let host = service.host();
@@ -125,7 +125,7 @@ impl Materials {
     /// certificate. Existing private keys are kept, unless `new_keys` is set. Returns the bundles of the hosts.
     pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
         self.new_keys = new_keys;
-        // The operator and the monitor are only clients, so their certificates name no hosts (`&[]`).
+        // The operator and the monitor are only clients, so their certificates list no hosts (`&[]`).
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
         let monitor = self.dir.join(MONITOR);
         files::create_private_dir(&monitor.join("certs"))?;
@@ -160,7 +160,7 @@ impl Materials {
         let file = self.dir.join(REVISIONS);
         let mut revisions = if file.exists() { read_config_file(&file)? } else { String::new() };
         if !revisions.ends_with(&ending) {
-            // The hash alone would not do: adding a token and revoking it leads back to an earlier text.
+            // The hash alone is not enough: adding a token and revoking it restores earlier contents.
             revisions += &format!("{}{ending}", uuid::Uuid::now_v7());
         }
         Ok(revisions)

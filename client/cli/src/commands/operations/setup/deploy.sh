@@ -162,7 +162,7 @@ survey_host() {
   revision=$(as_user tail -n 1 /etc/bazaar/revisions 2>/dev/null) || return 0
   grep -qxF "$revision" "$bundles/revisions" ||
     fail "host $id has tokens or settings from another copy of the bundles, and this copy could revive revoked tokens;" \
-      'nothing was changed; see "An old copy of the bundles" in docs/guides/deploy.md'
+      'nothing was changed; see "Stale bundles" in docs/guides/deploy.md'
   # The note outlives the host, so that its replacement takes the backups too.
   if takes_backups; then touch "$backups"; elif ! is_unreachable; then rm -f "$backups"; fi
 }
@@ -197,7 +197,7 @@ Each host keeps its old tokens until it is done."
   [ ${#postponed[@]} = 0 ] || echo "warning: the quorum needs the replicas ${postponed[*]}, so their restart is postponed;" \
     "when all replicas work, run: $0 install" >&2
   compgen -G "$bundles/host-*/takes-backups" >/dev/null ||
-    echo 'warning: no host takes a daily backup; see "Take one every day" in docs/guides/backup.md' >&2
+    echo 'warning: no host takes a daily backup; see "Daily backups" in docs/guides/backup.md' >&2
 }
 
 copy_data() {
@@ -233,7 +233,7 @@ restore() {
     mapfile -t -s 1 alive <"$placed"
     echo "$placed says that the replicas have this data already; only their start is left"
   else
-    # The guard of 'bazaar restore' must not take a running cluster for a dead one.
+    # The guard of 'bazaar restore' must not mistake a running cluster for a dead one.
     for id in "${ids[@]}"; do
       is_unreachable || ! replica_listens || replica_has '.health != null' ||
         fail "replica $id runs, but cannot be asked for its orders; check the firewall and 'bazaar status', or stop it"
@@ -242,7 +242,7 @@ restore() {
     orders=$(count_orders)
     # A run with this data has passed the guard and stopped the replicas, which now cannot be asked.
     ! grep -qsxF "$source" "$begun" || consent+=(--discard-orders interrupted)
-    # This comes first, so that a corrupt backup or a lack of consent stops nothing.
+    # This comes first, so that a corrupt backup or missing consent stops nothing.
     unpacked=$(mktemp -d "$bundles/unpacked.XXXXXX")
     local command=restore
     [ ! -d "$1" ] || command=recover

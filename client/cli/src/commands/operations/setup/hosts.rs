@@ -4,7 +4,7 @@ use std::{net::IpAddr, str::FromStr};
 
 use rustls::pki_types::DnsName;
 
-/// A host as the user names it on the command line: `ADDRESS` or `ADDRESS=PUBLIC`.
+/// A host as given on the command line: `ADDRESS` or `ADDRESS=PUBLIC`.
 #[derive(Debug, Clone)]
 pub(super) struct Host {
     /// The name or address at which the other hosts reach this host.
@@ -25,14 +25,14 @@ impl FromStr for Host {
     }
 }
 
-/// Validates a host and normalizes it: a name is put into lower case, and an IP address into its shortest form, without
-/// brackets.
+/// Validates a host and normalizes it: a name is lower-cased, and an IP address is reduced to its shortest form,
+/// without brackets.
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not the address of one host")),
         Ok(ip) => Ok(ip.to_canonical().to_string()),
-        // Remove a final dot, because names in certificates have none.
+        // Remove a trailing dot, because names in certificates have none.
         Err(_) if DnsName::try_from(text).is_ok() => Ok(text.trim_end_matches('.').to_ascii_lowercase()),
         Err(_) => Err(format!("expected a host name or an IP address, without user or port, got '{text}'")),
     }

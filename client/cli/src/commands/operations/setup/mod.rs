@@ -1,7 +1,7 @@
 //! `bazaar setup`: writes all files for a multi-machine cluster.
 //!
-//! Every host needs the same configuration, but only its own private keys. So the command writes one directory, called a
-//! *bundle*, for each recipient. For example, `bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3` creates:
+//! Every host needs the same configuration, but only its own private keys. So the command writes one directory, called
+//! a *bundle*, for each recipient. For example, `bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3` creates:
 //!
 //! ```text
 //! bundles/operator/   cluster.toml, the tokens and stocks, and the operator's credentials
@@ -102,7 +102,7 @@ pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
     Ok(())
 }
 
-/// Creates the operator's bundle if it is new, takes a step of a key rotation if one is requested, and then writes all
+/// Creates the operator's bundle if it is new, runs a key rotation step if requested, and then writes all
 /// other bundles.
 fn setup(args: &SetupArgs) -> Result<SetupReport> {
     let config = args.dir.join(OPERATOR).join(CONFIG);
@@ -120,12 +120,12 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
             bail!(CliError::new(Exit::Usage, format!("{shown} already exists; {next}")))
         }
         (false, false) => {
-            let next = "name the hosts of a new cluster, or the --dir of existing bundles";
+            let next = "specify the hosts of a new cluster, or the --dir of existing bundles";
             bail!(CliError::new(Exit::Usage, format!("{shown} does not exist; {next}")))
         }
     }
     if let Some(step) = args.rotate {
-        // Read the operator's files only to find mistakes in them before anything changes.
+        // Read the operator's files only to validate them before anything changes.
         Materials::read(&args.dir)?;
         step.apply(&args.dir.join(CA_KEY), &args.dir.join(OPERATOR).join("certs").join(CA))?;
     }
@@ -213,7 +213,7 @@ struct SetupReport {
     deploy: PathBuf,
     ca_key: PathBuf,
     hosts: Vec<Bundle>,
-    /// Whether the user has named the hosts of a new cluster, as opposed to updating existing bundles.
+    /// Whether the user specified the hosts of a new cluster, as opposed to updating existing bundles.
     #[serde(skip)]
     is_new: bool,
 }

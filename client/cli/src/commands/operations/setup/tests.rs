@@ -85,7 +85,7 @@ fn invalid_arguments_write_nothing() {
     let dir = TempDir::new().unwrap();
     let no_host = "expected a host name or an IP address";
     for (arguments, reason) in [
-        ("", "does not exist; name the hosts"),
+        ("", "does not exist; specify the hosts"),
         ("a A", "two hosts are called a"),
         ("a=p b=p", "two hosts are called p"),
         ("a:80", no_host),

@@ -17,11 +17,11 @@ use crate::{api::admin::Replica, local_cluster::Name, output::exit::Failure};
 pub(super) enum Fault {
     /// Another replica runs a newer release.
     OlderBinary(ReplicaId),
-    /// The leader reports this problem, in its own words.
+    /// The leader reports this problem; the text is verbatim.
     Reported(String),
     /// The replica works again after a repair, but still keeps copies of its corrupt files.
     Repaired(ReplicaId),
-    /// The replica's readiness check has failed in this way.
+    /// The replica's readiness check failed with this error.
     NotReady(ReplicaId, Failure),
 }
 
@@ -30,25 +30,25 @@ pub(super) enum Fault {
 pub(super) enum Step {
     /// Create the cluster, because all data directories are empty.
     Init,
-    /// Bring back the data of the cluster that has run here, or give that cluster up.
+    /// Restore the previous cluster's data, or abandon that cluster.
     FindLostCluster,
     /// Use credentials that the processes accept.
     FixCredentials,
     /// Start these processes.
     Start(Vec<Name>),
-    /// Check the network to this silent process, or restart the process.
+    /// Check the network to this unresponsive process, or restart the process.
     Restart(Name),
-    /// End the isolation of this replica.
+    /// Reconnect this isolated replica.
     Heal(Name),
     /// Replace this voter, whose data directory is empty.
     Replace(ReplicaId),
     /// Make this new replica a voter.
     Add(ReplicaId),
-    /// Decide between the cluster of this replica and the cluster of the others.
+    /// Choose between this replica's cluster and that of the others.
     ChooseCluster(Name),
-    /// Find the data of the replicas, or recover from the data that is left.
+    /// Locate the replicas' data, or recover from what remains.
     Recover,
-    /// Free space on the disks of the replicas.
+    /// Free disk space on the replicas.
     MakeSpace,
     /// Check the network and the disks of the replicas.
     CheckReplicas,
@@ -56,11 +56,11 @@ pub(super) enum Step {
     AwaitLeader,
     /// Check the frontend at this address.
     CheckFrontend(String),
-    /// Name another frontend, because none of those that were asked is usable.
+    /// Specify another frontend, because none of those that were asked is usable.
     NameAnotherFrontend,
 }
 
-/// Lists the processes that need the operator: first the replicas, then the catalog, then the frontends.
+/// Lists the processes that need attention: first the replicas, then the catalog, then the frontends.
 pub(super) fn outages(survey: &Survey) -> Vec<(Name, Outage)> {
     let main = main_cluster(&survey.reports);
     let replicas = survey.reports.iter().zip(&survey.outages).filter_map(|(report, outage)| {
@@ -79,10 +79,10 @@ pub(super) fn outages(survey: &Survey) -> Vec<(Name, Outage)> {
     replicas.chain(catalog).chain(frontends).collect()
 }
 
-/// Returns the steps that end the `outages`, followed by the steps that remove the `blocker`. `blocker` is the reason
-/// why the cluster accepts no trades, if there is one.
+/// Returns the steps that resolve the `outages`, followed by the steps that remove the `blocker`. `blocker` is the
+/// reason why the cluster accepts no trades, if there is one.
 pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -> Vec<Step> {
-    // If the replicas have no data of a cluster, all other steps are pointless, so suggest only one step.
+    // If the replicas have no cluster data, all other steps are pointless, so suggest only one step.
     match blocker {
         Some(Blocker::NotBootstrapped) => return vec![Step::Init],
         Some(Blocker::LostCluster) => return vec![Step::FindLostCluster],
@@ -146,7 +146,7 @@ pub(super) async fn fault(
     if healths(&survey.reports).any(|other| other.binary_version > health.binary_version) {
         return Some(Fault::OlderBinary(replica.id));
     }
-    // Report no fault for an isolated replica. The sentence about the cluster already names the isolation, and the
+    // Report no fault for an isolated replica. The cluster summary already mentions the isolation, and the
     // replica's other problems follow from that.
     if health.isolated {
         return None;
@@ -161,7 +161,7 @@ pub(super) async fn fault(
     if health.ready && health.corrupt_copies > 0 {
         return Some(Fault::Repaired(replica.id));
     }
-    // Without a quorum no replica is ready, and the sentence about the cluster names the cause. So report only a
+    // Without a quorum no replica is ready, and the cluster summary gives the cause. So report only a
     // corrupt replica in that case.
     let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
     if health.ready || health.has_no_data() || (lacks_quorum && !health.is_corrupt()) {

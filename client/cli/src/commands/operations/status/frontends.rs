@@ -1,4 +1,4 @@
-//! The frontends in the status: those that the cluster knows, and those that the operator names.
+//! The frontends in the status: those that the cluster knows, and those that the operator specifies.
 
 use bazaar_protocol::{ErrorKind, status::health::FrontendReport};
 use bazaar_runtime::Caller;
@@ -46,7 +46,7 @@ pub(super) fn rows(
         let outage = response.as_ref().err().and_then(outage);
         let mut report = match known.iter().position(|report| report.address == address) {
             Some(position) => known.remove(position),
-            // The URL works but is unknown, so it is a load balancer, or another name of a frontend that has its own
+            // The URL works but is unknown, so it is a load balancer, or an alias of a frontend that has its own
             // row. It gets no row.
             None if response.is_ok() && others_work => continue,
             // Nothing usable runs at the guessed URL, and the frontends run on other hosts. The guess gets no row.
@@ -60,7 +60,7 @@ pub(super) fn rows(
             Err(failure) => {
                 report.problem = Some(reason(failure));
                 if outage != Some(Outage::NotPermitted) {
-                    // A frontend that lacks only the catalog is not ready, but still takes trades.
+                    // A frontend that is missing only the catalog is not ready, but still takes trades.
                     report.takes_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
                 }
             }

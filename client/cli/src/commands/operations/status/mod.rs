@@ -94,7 +94,7 @@ pub struct ReplicaRow {
     pub can_restart: bool,
     /// The number of entries in the leader's log that the replica has not applied.
     pub lag_entries: Option<u64>,
-    /// For how many milliseconds the replica has lacked an entry, according to the leader.
+    /// For how many milliseconds the replica has been missing an entry, according to the leader.
     pub lag_ms: Option<u64>,
     problem: Option<Fault>,
     /// The digest over the orders up to [`StatusReport::digest_number`].
@@ -172,8 +172,8 @@ impl StatusReport {
         self.next_steps.iter().map(Step::to_string).collect()
     }
 
-    /// Returns the first cells of the row for the catalog or a frontend. `works` says whether the process does its work
-    /// in spite of its `problem`.
+    /// Returns the first cells of the row for the catalog or a frontend. `works` says whether the process is functional
+    /// despite its `problem`.
     fn process_cells(&self, name: Name, address: &str, problem: Option<&String>, works: bool) -> Vec<Cell> {
         let state = match problem {
             None => "ready",
@@ -251,8 +251,8 @@ impl Report for StatusReport {
     }
 }
 
-/// Returns the cells of the row for a replica, including those for `--wide`. The caller cuts or pads the row to the
-/// width of the table.
+/// Returns the cells of the row for a replica, including those for `--wide`. The caller truncates or pads the row to
+/// the width of the table.
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
     let Some(health) = row.health.as_ref().filter(|health| !health.is_corrupt()) else {
@@ -289,7 +289,7 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     context.frontend.choose().await;
     let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
     let report = collect(context, &config, first, &args.frontends);
-    let report = context.printer.wait_for("the responses of all processes", report).await;
+    let report = context.printer.wait_for("all processes to respond", report).await;
     let mut report = StatusReport { wide: args.wide, ..report };
     if report.has_leader() && report.frontends.iter().all(|row| row.outage.is_some()) {
         report.next_steps.push(Step::NameAnotherFrontend);

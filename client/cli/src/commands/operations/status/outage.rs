@@ -11,7 +11,7 @@ const EXIT_TIME: Duration = Duration::from_millis(100);
 /// Maximum number of retries after a broken connection.
 const RETRIES_MAX: usize = 4;
 
-/// Why a process needs the operator.
+/// Why a process needs attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     /// The process refuses connections, so it is not running.
@@ -26,7 +26,7 @@ pub(super) enum Outage {
     New,
     /// The replica's data directory belongs to a different cluster from that of most replicas.
     OtherCluster,
-    /// The process runs, but the process or this command does not accept the credentials of the other.
+    /// The process runs, but one side rejects the other's credentials.
     NotPermitted,
 }
 

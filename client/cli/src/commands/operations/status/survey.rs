@@ -74,14 +74,14 @@ impl Survey {
         let known = find(&reports, at_catalog.as_deref().ok());
         let is_refused = outages.contains(&Some(Outage::NotPermitted));
         if is_refused && !newest_leader(&reports).is_some_and(|leader| leader.ready) {
-            // If a replica that refuses our credentials leads, only the frontends can say whether trades commit.
+            // If a replica that rejects our credentials leads, only the frontends can say whether trades commit.
             let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
             let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;
             asked.extend(others);
         }
         let mut frontends = frontends::rows(caller, first, asked, known);
         if first == FirstFrontend::Guessed && is_refused {
-            // The replicas have refused our credentials, so we do not know where frontends should run. Do not report a
+            // The replicas rejected our credentials, so we do not know where frontends should run. Do not report a
             // frontend as stopped only because none runs at the guessed URL.
             frontends.retain(|row| row.url != context.frontend.url() || row.outage != Some(Outage::Stopped));
         }
@@ -94,7 +94,8 @@ impl Survey {
     }
 }
 
-/// Returns the voters that the replicas know of and the configuration lacks. They were added after it was written.
+/// Returns the voters that the replicas know of but that are missing from the configuration. They were added after it
+/// was written.
 fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Health, Failure>]) -> Vec<Replica> {
     let known = healths.iter().flatten().flat_map(|health| &health.voters);
     let by_id: BTreeMap<ReplicaId, Replica> = known

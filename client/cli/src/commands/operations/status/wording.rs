@@ -75,7 +75,7 @@ impl fmt::Display for Step {
             Self::CheckReplicas => f.write_str("check the network between the replicas, and their disks"),
             Self::AwaitLeader => write!(f, "if no leader is ready in a few seconds, {}", Self::CheckReplicas),
             Self::CheckFrontend(address) => write!(f, "check frontend {address} and its network"),
-            Self::NameAnotherFrontend => f.write_str("or name another frontend with --url"),
+            Self::NameAnotherFrontend => f.write_str("or specify another frontend with --url"),
         }
     }
 }
@@ -95,7 +95,7 @@ impl Serialize for Step {
 }
 
 /// Returns one line for each distinct warning, prefixed with the processes that report it. Every replica
-/// passes on the warnings of the frontends and the catalog, so the reports contain duplicates.
+/// forwards the warnings of the frontends and the catalog, so the reports contain duplicates.
 pub(super) fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
     let own = BTreeMap::from([("this command".to_owned(), bazaar_runtime::telemetry::warnings::all())]);
     let heard = healths(reports).flat_map(|health| &health.warnings);

@@ -13,14 +13,14 @@ use crate::{
     output::{Report, or_dash, table, table_text},
 };
 
-/// The summary of an event names at most this many stocks. One hold can concern thousands.
+/// An event summary lists at most this many stocks. One hold can involve thousands.
 const CHANGES_SHOWN_MAX: usize = 3;
 
 /// The report of `bazaar orders --events`.
 #[derive(Serialize)]
 struct EventsReport {
     events: Vec<EventView>,
-    /// The value of `--after` that continues the list, or `None` if the list is complete.
+    /// The `--after` value for the next page, or `None` if the list is complete.
     next_after: Option<u64>,
     cluster_id: Option<String>,
 }
@@ -76,8 +76,7 @@ pub(super) fn line(event: &EventView) -> String {
     format!("{:>9}  {}  {:<14}  {}{basket}", event.number, event.time, event.kind.as_str(), summary(event))
 }
 
-/// Describes an event in one line: how it has changed the quantities, followed by details such as a new price or a
-/// hold's deadline.
+/// Describes an event in one line: its quantity changes, followed by details such as a new price or a hold's deadline.
 fn summary(event: &EventView) -> String {
     let details = match (&event.stock, &event.order, event.kind) {
         (Some(stock), ..) if stock.removed => " (removed)".into(),
@@ -89,7 +88,7 @@ fn summary(event: &EventView) -> String {
     changes_text(&event.changes) + &details
 }
 
-/// Describes changes of quantities, for example as `lamp on hand -2, mug held +1`.
+/// Describes quantity changes, for example as `lamp on hand -2, mug held +1`.
 fn changes_text(changes: &[UnitChange]) -> String {
     let amount = |what, units: i64| if units == 0 { String::new() } else { format!(" {what} {units:+}") };
     let text = |change: &UnitChange| {

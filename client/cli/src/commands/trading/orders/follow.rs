@@ -1,4 +1,4 @@
-//! `bazaar orders --follow`: prints a feed of the client library, and checks that it has no gaps.
+//! `bazaar orders --follow`: prints a client library feed and checks it for gaps.
 
 use anyhow::{Result, bail};
 use bazaar_protocol::api::{OrderView, events::EventView};
@@ -21,7 +21,7 @@ use crate::{
 struct Followed<'a, T> {
     #[serde(flatten)]
     item: &'a T,
-    /// The value to pass to `--after` in order to continue after this item.
+    /// The `--after` value that resumes after this item.
     cursor: String,
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     }
 }
 
-/// Opens a feed, and prints the items that are wanted with `line`. Fails if the feed repeats or skips a number.
+/// Opens a feed and prints the matching items with `line`. Fails if the feed repeats or skips a number.
 async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     context: &Context,
     args: &OrdersArgs,
@@ -50,7 +50,7 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
 ) -> Result<()> {
     let explain = |failure: Failure| explained(&context.frontend, &failure);
     let noun = if args.events { "event" } else { "order" };
-    // Numbers may be missing if the frontend leaves out the orders of other accounts.
+    // Gaps are expected if the frontend filters out other accounts' orders.
     let has_gaps = !context.frontend.sees_all_orders().await.map_err(explain)? || args.account.is_some();
     let mut feed = open.await.map_err(|error| explain(error.into()))?;
     feed.on_disconnect(move |cursor, why, wait| {

@@ -59,7 +59,7 @@ pub struct OrderArgs {
     #[arg(required_unless_present = "key", conflicts_with = "key", allow_negative_numbers = true)]
     pub number: Option<ClusterNumber>,
     /// Idempotency key of the trade, return or basket.
-    // The usual name of its variable would configure a replica.
+    // The default variable name would collide with a replica setting.
     #[arg(long, env = "BAZAAR_KEY")]
     pub key: Option<IdempotencyKey>,
 }
@@ -96,7 +96,7 @@ impl Report for OrderView {
     }
 }
 
-/// The optional fields of an order, each with its name and, if the order has that field, its value.
+/// The names and values of an order's optional fields.
 fn details(order: &OrderView) -> [(&'static str, Option<String>); 4] {
     [
         ("account", order.account.as_ref().map(ToString::to_string)),
@@ -136,7 +136,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
     table_text(&rows)
 }
 
-/// The report of `bazaar orders`. It keeps the arguments, so that it can name the filters if no order matches.
+/// The report of `bazaar orders`. It keeps the arguments to show the filters if no order matches.
 #[derive(Debug, Serialize)]
 struct OrdersReport {
     orders: Vec<OrderView>,
@@ -186,7 +186,7 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     if args.follow {
         return follow::run(context, &args).await;
     }
-    // Name one cluster in all requests, so that the pages cannot come from before and after a restore.
+    // Pin all requests to one cluster so that the pages cannot straddle a restore.
     let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_deref()) {
         Some(named) => Some(named.to_owned()),
         None => context.frontend.cluster_id().await,

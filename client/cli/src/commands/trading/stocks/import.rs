@@ -80,15 +80,15 @@ pub(super) struct ImportArgs {
     reference: Option<Reference>,
 }
 
-/// How many changes are sent in parallel. The leader combines changes that arrive together, so this is much faster than
-/// sending them one by one.
+/// How many changes are sent in parallel. The leader batches concurrent changes, so this is much faster than sending
+/// them one by one.
 const CHANGES_AT_ONCE: usize = 64;
 /// How long to retry one change, for example during an election.
 const RETRY_BUDGET: Duration = Duration::from_secs(30);
-/// A line of the report names at most this many stocks.
+/// A report line lists at most this many stocks.
 const NAMES_SHOWN_MAX: usize = 10;
 
-/// What an import has done to each stock of the file, or with `--dry-run` would do.
+/// What an import did to each stock in the file, or would do with `--dry-run`.
 #[derive(Debug, Default, Serialize)]
 struct ImportReport {
     dry_run: bool,
@@ -99,7 +99,7 @@ struct ImportReport {
     shortfalls: BTreeMap<StockName, u64>,
     /// For each stock that could not be imported, the reason.
     rejected: BTreeMap<StockName, String>,
-    /// The stocks of the file that already existed and were not changed.
+    /// The stocks in the file that already existed and were not changed.
     unchanged: Vec<StockName>,
     /// The unchanged stocks for which the file has a different price.
     other_prices: Vec<OtherPrice>,
@@ -109,7 +109,7 @@ struct ImportReport {
     unapplied_max_quantities: Vec<StockName>,
     /// The unchanged stocks for which the file has different `sellers` or a different `max_per_account`.
     other_rules: Vec<StockName>,
-    /// Remarks about the file, such as the columns that were ignored.
+    /// Notes about the file, such as the columns that were ignored.
     notes: Vec<String>,
 }
 
@@ -129,9 +129,9 @@ impl Report for ImportReport {
             (if self.dry_run { "would add" } else { "added" }, &self.added),
             (if self.dry_run { "would update" } else { "updated" }, &self.updated.keys().copied().collect()),
             ("already listed and not changed:", &self.unchanged),
-            ("another quantity in the file, not applied:", &self.other_quantities),
+            ("different quantity in the file, not applied:", &self.other_quantities),
             ("max_quantity in the file, not applied:", &self.unapplied_max_quantities),
-            ("other rules in the file, not applied:", &self.other_rules),
+            ("different rules in the file, not applied:", &self.other_rules),
         ] {
             if !stocks.is_empty() {
                 lines.push(format!("{what} {}", named(stocks)));
@@ -148,7 +148,7 @@ impl Report for ImportReport {
     }
 }
 
-/// Counts the stocks and names the first few, for example as `2 stocks (lamp, mug)`.
+/// Counts the stocks and lists the first few, for example as `2 stocks (lamp, mug)`.
 fn named(stocks: &[StockName]) -> String {
     let mut names: Vec<String> = stocks.iter().take(NAMES_SHOWN_MAX).map(ToString::to_string).collect();
     if stocks.len() > NAMES_SHOWN_MAX {
@@ -211,7 +211,10 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         (false, true) => bail!(invalid(format!("correct {rejected} first"))),
         (false, false) => {
             let next = format!("compare with {}, then use {}", hint::quoted("stocks"), hint::quoted("stocks set"));
-            bail!(CliError::new(Exit::Refused, format!("{rejected} changed meanwhile and kept all values; {next}")))
+            bail!(CliError::new(
+                Exit::Refused,
+                format!("{rejected} changed meanwhile and could not be imported; {next}")
+            ))
         }
     }
 }
@@ -230,7 +233,7 @@ impl ImportReport {
         };
         let StockView { price, on_hand, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
         let count = match row.values.quantity {
-            // Name the version that was read, so that the new count does not undo trades made since then.
+            // Pass the version that was read, so that the new count does not undo trades made since then.
             Some(QuantityChange::Count { on_hand: counted, .. }) if counted != on_hand => {
                 Some(QuantityChange::Count { on_hand: counted, since: Some(Since { version, on_hand }) })
             }
@@ -255,8 +258,8 @@ impl ImportReport {
             return Ok(None);
         }
         let listing = Listing::new(key, name, ListingChange::Update(update));
-        // Try the change locally with the rules that the replicas use, to learn the new values or the reason for a
-        // rejection. The 1 is the total number of stocks, which matters only for adding one.
+        // Apply the change locally with the replicas' rules to get the new values or the rejection reason. The 1 is the
+        // total number of stocks, which matters only for adding one.
         let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, on_hand) };
         let new = decide_listing(Some(&old), 1, &listing)?;
         self.updated.insert(name, differences(&old, &new));
@@ -266,8 +269,8 @@ impl ImportReport {
         Ok(Some(listing))
     }
 
-    /// Sends the planned changes. If somebody else has changed a stock since the plan was made, its change may be
-    /// rejected; the report is then corrected. Any other failure ends the import.
+    /// Sends the planned changes. A change to a concurrently modified stock may be rejected, in which case the report
+    /// is corrected. Any other failure aborts the import.
     async fn apply(
         &mut self,
         caller: &Caller,
@@ -302,7 +305,7 @@ impl ImportReport {
                 Err(failure) => failure,
             };
             match failure.kind() {
-                // Somebody else has added this stock since the plan was made, so it counts as an existing one.
+                // The stock was added concurrently, so treat it as existing.
                 Some(AlreadyListed) if purpose == Purpose::Add => self.unchanged.push(name),
                 Some(AlreadyListed | StockChanged | StockNotFound | QuantityLimit) => {
                     self.updated.remove(&name);

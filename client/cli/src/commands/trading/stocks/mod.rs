@@ -1,8 +1,8 @@
 //! `bazaar stocks`: lists the stocks and changes them.
 //!
 //! [`run`] turns each subcommand into one change with an idempotency key, and `import` makes many changes from a file.
-//! A change reaches the log by one of two paths. A user whose token has the scope `manage` sends it to the frontend. An
-//! operator sends it to the catalog, which also works while no frontend runs. `ChangeTarget` chooses the path.
+//! A change reaches the log by one of two paths. A user whose token has the `manage` scope sends it to the frontend. An
+//! operator sends it to the catalog, which also works while no frontend is running. `ChangeTarget` chooses the path.
 
 mod import;
 
@@ -178,8 +178,8 @@ enum StocksCommand {
     Import(import::ImportArgs),
 }
 
-/// An upper limit, or `None` for no limit. The alias hides the inner `Option` from clap, which would take
-/// `Option<Option<u64>>` for a flag whose value can be left out.
+/// An upper limit, or `None` for no limit. The alias hides the inner `Option` from clap, which would treat
+/// `Option<Option<u64>>` as a flag with an optional value.
 type Maximum = Option<u64>;
 
 #[derive(Debug, Args)]
@@ -206,7 +206,8 @@ struct UpdateArgs {
 
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// Idempotency key, 1 to 255 printable ASCII characters. A change with the same key is applied once [default: a new key].
+    /// Idempotency key, 1 to 255 printable ASCII characters. A change with the same key is applied once [default: a new
+    /// key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
     /// Free-form reference for the event of this change, 1 to 64 printable characters.
@@ -243,7 +244,7 @@ pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, 
     table_text(&rows)
 }
 
-/// The report of one change of a stock. `done` is the sentence that says what has changed.
+/// The report of a stock change. `done` describes what changed.
 #[derive(Debug, Serialize)]
 struct ChangeReport {
     done: String,
@@ -256,7 +257,7 @@ struct ChangeReport {
 
 impl Report for ChangeReport {
     fn to_text(&self, _colour: bool) -> String {
-        let note = if self.replayed { " (this key was used before; nothing changed now)" } else { "" };
+        let note = if self.replayed { " (this key was used before; nothing changed)" } else { "" };
         let shortfall = (self.shortfall > 0).then(|| format!("\n{}", shortfall_text(self.name, self.shortfall)));
         format!("{}{note}{}", self.done, shortfall.unwrap_or_default())
     }
@@ -270,8 +271,8 @@ fn shortfall_text(name: StockName, shortfall: u64) -> String {
 /// Runs a subcommand of `bazaar stocks`. Except for `list` and `import`, each sends one change and prints its result.
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     let mut cluster = None;
-    // `conditional` builds an update that respects `--if-version`. If that flag names a cluster, the closure also
-    // stores the name in `cluster`, for the request below.
+    // `conditional` builds an update that respects `--if-version`. If that flag specifies a cluster, the closure also
+    // stores it in `cluster`, for the request below.
     let mut conditional = |name, values, UpdateArgs { if_version, key }| {
         let version = if_version.as_ref().map(|version| version.number);
         cluster = if_version.and_then(|version| version.cluster);
@@ -335,7 +336,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     keyed.check_printed()
 }
 
-/// Runs `bazaar stocks list`: prints all stocks, or those whose names begin with `prefix`.
+/// Runs `bazaar stocks list`: prints all stocks, or those whose names start with `prefix`.
 async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
     let stocks = context.wait_for(read_stocks(&context.frontend, prefix)).await;
     let stocks = stocks.map_err(|failure| explained(&context.frontend, &failure))?;
@@ -343,8 +344,8 @@ async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
     Ok(())
 }
 
-/// Reads all stocks, or those whose names begin with `prefix`. The result always comes from one response, so it shows
-/// one moment.
+/// Reads all stocks, or those whose names start with `prefix`. The result always comes from one response, so it is a
+/// consistent snapshot.
 async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<StockView>, Failure> {
     if let Some(prefix) = &prefix {
         let mut pages = frontend.list_stocks(prefix, None);
@@ -354,15 +355,15 @@ async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<
             return Ok(first.unwrap_or_default());
         }
     }
-    // Each page would be read at a different moment, so several pages could show half of a basket. Read all stocks at
-    // once, and filter them here.
+    // Pages are read at different times, so they could show half of a basket. Read all stocks in one request and filter
+    // them here.
     let mut stocks = frontend.get_stocks().await?.data;
     stocks.retain(|stock| stock.name.as_str().starts_with(prefix.as_deref().unwrap_or_default()));
     Ok(stocks)
 }
 
-/// The process to which changes of stocks are sent: the frontend or the catalog. An idempotency key means the same
-/// request to both, so a retry may go to either.
+/// The process that receives stock changes: the frontend or the catalog. An idempotency key means the same request to
+/// both, so a retry may go to either.
 struct ChangeTarget {
     url: String,
     /// Turns a failed request to this process into a message for the user. Its first argument is the URL.
@@ -370,7 +371,7 @@ struct ChangeTarget {
 }
 
 impl ChangeTarget {
-    /// Chooses the frontend if the user gave a token with the scope `manage`, and otherwise the catalog.
+    /// Chooses the frontend if the user passed a token with the `manage` scope, otherwise the catalog.
     async fn find(context: &Context) -> Result<Self> {
         context.must_name_cluster()?;
         let frontend = &context.frontend;
@@ -378,8 +379,8 @@ impl ChangeTarget {
         if access.authorization().is_some() && !access.has_bundle_token() {
             match context.wait_for(frontend.may_manage()).await {
                 Ok(true) => return Ok(Self { url: frontend.url().into(), explain: sentence }),
-                // Without a configuration, the catalog's address is unknown. With one, go on to the catalog, so that an
-                // operator can change stocks while no frontend runs.
+                // Without a configuration, the catalog's address is unknown. With one, fall back to the catalog, so
+                // that an operator can change stocks while no frontend is running.
                 Err(failure) if context.cluster().is_err() => return Err(explained(frontend, &failure)),
                 _ => {}
             }
@@ -389,14 +390,14 @@ impl ChangeTarget {
     }
 }
 
-/// Says why a request to the catalog at `url` has failed, and what to do next.
+/// Says why a request to the catalog at `url` failed and what to do next.
 fn catalog_sentence(url: &str, failure: &Failure) -> String {
     match failure {
         Failure::Refused(_) => {
             format!("cannot connect to the catalog at {url}; see {}, or check --config", hint::quoted("status"))
         }
         _ if failure.is_denied() => {
-            format!("{}; without the operator's rights, use a token with the scope 'manage'", with_hint(failure))
+            format!("{}; without operator access, use a token with the scope 'manage'", with_hint(failure))
         }
         _ => sentence(url, failure),
     }
