@@ -208,7 +208,7 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     let admin = listener.local_addr().unwrap().to_string();
     let (answers_as, cluster_id) = watch::channel(CLUSTER);
     let answer = move || {
-        let data = serde_json::json!({"data": {"cluster_id": *cluster_id.borrow(), "index": 1}});
+        let data = serde_json::json!({"data": {"cluster_id": *cluster_id.borrow(), "index": 1, "last": 1}});
         std::future::ready(axum::Json(data))
     };
     let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
@@ -237,7 +237,7 @@ async fn a_follower_that_never_gets_the_last_entry_of_its_leader_gives_no_backup
     let listener = listen().await;
     let _leader = cluster.follow(&listener.local_addr().unwrap().to_string()).await;
     let applied = cluster.state.applied_index();
-    let data = serde_json::json!({"data": {"cluster_id": CLUSTER, "index": applied + 1}});
+    let data = serde_json::json!({"data": {"cluster_id": CLUSTER, "index": applied + 1, "last": applied + 1}});
     let answer = move || std::future::ready(axum::Json(data.clone()));
     let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
     tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
