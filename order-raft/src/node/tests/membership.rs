@@ -76,8 +76,8 @@ async fn a_leader_is_not_removed_unless_another_voter_has_taken_over() {
         cluster.wait_for_catch_up(follower.id).await;
     }
     // A fake never takes over.
-    let text = "cannot remove replica 9: it leads, and the leadership transfer failed: replica 2 has not taken over yet, and the election \
-         goes on; check with: bazaar members list";
+    let text = "cannot remove replica 9: it leads, and the leadership transfer failed: replica 2 has not taken over \
+         yet, and the election is still in progress; check with: bazaar members list";
     cluster.refuses(MemberChange::Remove { id: LEADER }, busy(text)).await;
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
 }
