@@ -143,7 +143,7 @@ Side: TypeAlias = Literal["buy", "sell"]
 
 class Since(TypedDict, closed=True):
     """
-    The stock as it was when it was counted. What has been sold or returned since then still counts.
+    The stock's state when it was counted. Later sales and returns still apply.
     """
 
     on_hand: int
@@ -194,7 +194,7 @@ class TradeReceipt(TypedDict):
 
 class UnitChange(TypedDict):
     """
-    What an event adds to the units of one stock. The sums over all events are the stock's `on_hand` and `held`.
+    An event's unit deltas for one stock. The sums over all events are the stock's `on_hand` and `held`.
     """
 
     held: int
@@ -204,7 +204,7 @@ class UnitChange(TypedDict):
 
 class HoldEvent(TypedDict):
     """
-    A change of stocks or of a hold. Events never change.
+    A change to stocks or to a hold. Events are immutable.
     """
 
     account: NotRequired[AccountId]
@@ -271,7 +271,7 @@ class RemoveStockBody(TypedDict):
 
 class LowerStockBody(TypedDict):
     """
-    Subtracts from the units on hand, even below those that are held.
+    Subtracts from the units on hand, even below the held quantity.
     """
 
     action: Literal["lower"]
@@ -284,7 +284,7 @@ class LowerStockBody(TypedDict):
 
 class SetStockBody(TypedDict):
     """
-    Changes the given fields together, and keeps the others.
+    Updates the given fields atomically and leaves the others unchanged.
     """
 
     action: Literal["set"]
@@ -315,7 +315,7 @@ class KeyStockChange(TypedDict):
 
 class BasketReturn(TypedDict):
     """
-    The result of a return of a basket.
+    The result of a basket return.
     """
 
     orders: list[int]
@@ -324,7 +324,7 @@ class BasketReturn(TypedDict):
 
 class BasketReturnBody(TypedDict, closed=True):
     """
-    A return of lines of a basket.
+    A return of basket lines.
     """
 
     lines: NotRequired[list[ReturnedLine]]
@@ -422,7 +422,7 @@ class Order(TypedDict):
 
 class Position(TypedDict):
     """
-    What an account has of one stock.
+    An account's position in one stock.
     """
 
     held: int
@@ -473,7 +473,7 @@ class Stock(TypedDict):
 
 class StockChange(TypedDict):
     """
-    An applied change of a stock.
+    An applied stock change.
     """
 
     name: StockName
@@ -501,7 +501,7 @@ class TradeBatchBody(TypedDict, closed=True):
 
 class OrderEvent(TypedDict):
     """
-    A change of stocks or of a hold. Events never change.
+    A change to stocks or to a hold. Events are immutable.
     """
 
     account: NotRequired[AccountId]
@@ -517,7 +517,7 @@ class OrderEvent(TypedDict):
 
 class StockEvent(TypedDict):
     """
-    A change of stocks or of a hold. Events never change.
+    A change to stocks or to a hold. Events are immutable.
     """
 
     account: NotRequired[AccountId]
@@ -571,7 +571,7 @@ class Basket(TypedDict):
 
 class BasketBody(TypedDict, closed=True):
     """
-    Trades that happen together or not at all.
+    Trades that execute atomically: all or none.
     """
 
     account: NotRequired[AccountId | None]
@@ -582,7 +582,7 @@ class BasketBody(TypedDict, closed=True):
 
 class BasketChangeBody(TypedDict, closed=True):
     """
-    A change of a hold. It needs at least one field.
+    A change to a hold. At least one field is required.
     """
 
     hold_seconds: NotRequired[int]

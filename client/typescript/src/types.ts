@@ -23,7 +23,7 @@ export interface components {
              * @description The HTTP status.
              */
             code: number;
-            /** @description The kind of the error, for programs to compare. */
+            /** @description The machine-readable error kind. */
             kind: components["schemas"]["ErrorKind"];
             /**
              * Format: int64
@@ -44,59 +44,59 @@ export interface components {
         /** @description A basket. */
         Basket: {
             account?: components["schemas"]["AccountId"];
-            /** @description The deadline for the confirmation, if the basket was made as a hold. */
+            /** @description The confirmation deadline, if the basket was created as a hold. */
             expires?: components["schemas"]["Time"];
             /** Format: int64 */
             id: number;
-            /** @description The idempotency key that made the basket, or a placeholder if it was sent with another token. */
+            /** @description The idempotency key that created the basket, or a placeholder if it was sent with another token. */
             key: components["schemas"]["IdempotencyKey"];
             lines: components["schemas"]["PricedLine"][];
             /** @description One order number for each line; empty unless the basket is confirmed. */
             orders: number[];
             reference?: components["schemas"]["Reference"];
             state: components["schemas"]["BasketState"];
-            /** @description When the basket was made. */
+            /** @description When the basket was created. */
             time: components["schemas"]["Time"];
             /** @description Buys minus sells. */
             total: components["schemas"]["Total"];
         };
-        /** @description Trades that happen together or not at all. */
+        /** @description Trades that execute atomically: all or none. */
         BasketBody: {
             account?: components["schemas"]["AccountId"] | null;
             /**
              * Format: int32
-             * @description Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
+             * @description Reserves the quantities and prices for this long, instead of buying immediately. Only for buys.
              */
             hold_seconds?: number;
             /** @description Decided in order, so lines with the same stock add up. */
             lines: components["schemas"]["Line"][];
             reference?: components["schemas"]["Reference"] | null;
         };
-        /** @description A change of a hold. It needs at least one field. */
+        /** @description A change to a hold. At least one field is required. */
         BasketChangeBody: {
             /**
              * Format: int32
-             * @description The new deadline, counted from now.
+             * @description The new deadline, relative to now.
              */
             hold_seconds?: number;
             /**
-             * @description In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
-             *     A price that a manager has set is not kept: send it again.
+             * @description Replaces the hold's lines. Units already held keep their price, so a line becomes two if the price has changed.
+             *     A price set by a manager is not kept: send it again.
              */
             lines?: components["schemas"]["Line"][];
         };
-        /** @description The result of a return of a basket. */
+        /** @description The result of a basket return. */
         BasketReturn: {
             /** @description The new orders, one sell for each returned line. */
             orders: number[];
-            /** @description Minus the amount to refund. */
+            /** @description The amount to refund, negated. */
             total: components["schemas"]["Total"];
         };
-        /** @description A return of lines of a basket. */
+        /** @description A return of basket lines. */
         BasketReturnBody: {
-            /** @description Default: all that has not been returned yet. */
+            /** @description Default: everything not yet returned. */
             lines?: components["schemas"]["ReturnedLine"][];
-            /** @description With false, the units are not added to the stock, for example because they are broken. Default: true. */
+            /** @description If false, the units are not restocked, for example because they are broken. Default: true. */
             restock?: boolean;
         };
         /** @description The state of a basket. `confirmed`, `cancelled` and `expired` are final. */
@@ -104,13 +104,16 @@ export interface components {
         BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["BatchError"];
         /** @description The confirmation of a hold. */
         ConfirmBody: {
-            /** @description The total of the goods that the customer has paid for, without shipping or coupons. If the basket has another total, the error is `basket_changed`, and the hold stays open. */
+            /**
+             * @description The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total
+             *     differs, the error is `basket_changed`, and the hold stays open.
+             */
             total?: components["schemas"]["Total"];
         };
-        /** @description The kind of an error, for programs to compare. */
+        /** @description The machine-readable error kind. */
         ErrorKind: ("invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "basket_changed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed") | (string & {});
         Event: components["schemas"]["OrderEvent"] | components["schemas"]["HoldEvent"] | components["schemas"]["StockEvent"] | components["schemas"]["LaterEvent"];
-        /** @description What an event says has happened. */
+        /** @description The event type. */
         EventType: ("order" | "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired" | "stock_changed") | (string & {});
         /**
          * @description The idempotency key of a trade. Requests with the same key happen at most once.
@@ -132,7 +135,7 @@ export interface components {
             price: components["schemas"]["Price"];
             /** Format: int64 */
             quantity: number;
-            /** @description Whether the stock was removed. Its record stays for audits. */
+            /** @description Whether the stock was removed. Its record is kept for audits. */
             removed: boolean;
             sellers: components["schemas"]["Sellers"];
             /** Format: int64 */
@@ -143,18 +146,18 @@ export interface components {
         /** @description A trade with its idempotency key. */
         KeyedTradeBody: {
             account?: components["schemas"]["AccountId"] | null;
-            /** @description Ensures that the trade happens at most once, even if the client sends it again. */
+            /** @description Ensures that the trade happens at most once, even if the client retries. */
             key: components["schemas"]["IdempotencyKey"];
             /** @description A buy at a higher price, or a sell at a lower one, is rejected. */
             limit_price?: components["schemas"]["RequestedPrice"];
             name: components["schemas"]["StockName"];
-            /** @description The price per unit, in place of that of the stock. Needs a token with the scope `manage`. */
+            /** @description The price per unit, overriding the stock's price. Needs a token with the `manage` scope. */
             price?: components["schemas"]["RequestedPrice"];
             quantity: components["schemas"]["Quantity"];
             reference?: components["schemas"]["Reference"] | null;
             /**
              * Format: uint64
-             * @description The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+             * @description The trade is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
              */
             stock_version?: number;
             type: components["schemas"]["Side"];
@@ -163,7 +166,7 @@ export interface components {
         Leader: {
             /** @description The address of its service listener, as `host:port`. */
             address: string;
-            /** @description The id of the cluster. */
+            /** @description The cluster id. */
             cluster_id?: string;
             /**
              * Format: int64
@@ -188,7 +191,7 @@ export interface components {
             /** @description A buy at a higher price, or a sell at a lower one, is rejected. */
             limit_price?: components["schemas"]["RequestedPrice"];
             name: components["schemas"]["StockName"];
-            /** @description The price per unit, in place of that of the stock. Needs a token with the scope `manage`. */
+            /** @description The price per unit, overriding the stock's price. Needs a token with the `manage` scope. */
             price?: components["schemas"]["RequestedPrice"];
             quantity: components["schemas"]["Quantity"];
             type: components["schemas"]["Side"];
@@ -200,7 +203,7 @@ export interface components {
              * @description The largest quantity that the failed rule allows after the earlier lines.
              */
             available?: number;
-            /** @description The index in `lines`, from 0. */
+            /** @description The zero-based index in `lines`. */
             index: number;
             kind: components["schemas"]["ErrorKind"];
             message: string;
@@ -214,7 +217,7 @@ export interface components {
             account?: components["schemas"]["AccountId"];
             /**
              * Format: int64
-             * @description The id of the basket of which the order is a line. All its orders have the same key.
+             * @description The id of the basket that this order belongs to. All its orders share one key.
              */
             basket?: number;
             /** @description The idempotency key, or a placeholder if the trade was sent with another token. */
@@ -230,11 +233,11 @@ export interface components {
             quantity: components["schemas"]["Quantity"];
             /** @description The reference that the client sent with the trade. */
             reference?: components["schemas"]["Reference"];
-            /** @description For a return: whether its units were added to the stock. */
+            /** @description For a return: whether its units were restocked. */
             restock?: boolean;
             /**
              * Format: int64
-             * @description For a buy: how much of it has been returned so far. Events leave it out.
+             * @description For a buy: how much of it has been returned so far. Omitted in events.
              */
             returned?: number;
             /**
@@ -265,11 +268,11 @@ export interface components {
         Outcome: "not_applied" | "unknown";
         /** @enum {string} */
         Permission: "trade" | "read" | "admin" | "manage";
-        /** @description What an account has of one stock. */
+        /** @description An account's position in one stock. */
         Position: {
             /**
              * Format: int64
-             * @description What the account's open holds have reserved.
+             * @description The units reserved by the account's open holds.
              */
             held: number;
             name: components["schemas"]["StockName"];
@@ -300,7 +303,7 @@ export interface components {
          */
         Quantity: number;
         /**
-         * @description A client's own text for an order, such as the number of a cart: 1 to 64 printable characters.
+         * @description Free-form client text for an order, such as a cart number: 1 to 64 printable characters.
          * @example cart 17
          */
         Reference: string;
@@ -308,7 +311,7 @@ export interface components {
         Rejection: {
             /** Format: int64 */
             available?: number;
-            /** @description The kind of the error. */
+            /** @description The error kind. */
             kind: components["schemas"]["ErrorKind"];
             lines?: components["schemas"]["LineError"][];
             message: string;
@@ -322,14 +325,14 @@ export interface components {
         RequestedPrice: string;
         /** @description A return. */
         ReturnBody: {
-            /** @description Default: all that has not been returned yet. */
+            /** @description Default: everything not yet returned. */
             quantity?: components["schemas"]["Quantity"];
-            /** @description With false, the units are not added to the stock, for example because they are broken. Default: true. */
+            /** @description If false, the units are not restocked, for example because they are broken. Default: true. */
             restock?: boolean;
         };
         /** @description Units of one line of a basket. */
         ReturnedLine: {
-            /** @description The index in the basket's `lines`, from 0. */
+            /** @description The zero-based index in the basket's `lines`. */
             index: number;
             quantity: components["schemas"]["Quantity"];
         };
@@ -343,13 +346,13 @@ export interface components {
          * @enum {string}
          */
         Side: "buy" | "sell";
-        /** @description The stock as it was when it was counted. What has been sold or returned since then still counts. */
+        /** @description The stock's state when it was counted. Later sales and returns still apply. */
         Since: {
             /** Format: int64 */
             on_hand: number;
             /**
              * Format: uint64
-             * @description The change is rejected if a manager has changed the units after this version.
+             * @description The change is rejected if a manager changed the units after this version.
              */
             version: number;
         };
@@ -367,7 +370,7 @@ export interface components {
             max_per_account?: number;
             /**
              * Format: int64
-             * @description Sells and changes of the stock cannot raise `on_hand` above this.
+             * @description Sells and stock changes cannot raise `on_hand` above this.
              */
             max_quantity?: number;
             name: components["schemas"]["StockName"];
@@ -377,7 +380,7 @@ export interface components {
              * @example 100
              */
             on_hand: number;
-            /** @description A stock that is not open takes no buys, sells or new holds. */
+            /** @description A closed stock accepts no buys, sells or new holds. */
             open: boolean;
             /** @description The price per unit. */
             price: components["schemas"]["Price"];
@@ -390,23 +393,23 @@ export interface components {
             sellers: components["schemas"]["Sellers"];
             /**
              * Format: int64
-             * @description The total quantity bought and sold. It stops counting at its maximum; trading continues.
+             * @description The total quantity bought and sold. It saturates at its maximum; trading continues.
              * @example 0
              */
             trade_volume: number;
             /**
              * Format: int64
-             * @description Increases by one with each order, each listing change, and each line of a hold that begins or ends.
+             * @description Increases by one with each order, each listing change, and each line of a hold that starts or ends.
              * @example 1
              */
             version: number;
         };
-        /** @description An applied change of a stock. */
+        /** @description An applied stock change. */
         StockChange: {
             name: components["schemas"]["StockName"];
             /**
              * Format: int64
-             * @description How many more units are held than exist. Whoever confirms first gets those that do.
+             * @description The units held in excess of those on hand. The holds confirmed first get the remaining units.
              */
             shortfall: number;
             /**
@@ -452,7 +455,7 @@ export interface components {
             /** @description A buy at a higher price, or a sell at a lower one, is rejected. */
             limit_price?: components["schemas"]["RequestedPrice"];
             name: components["schemas"]["StockName"];
-            /** @description The price per unit, in place of that of the stock. Needs a token with the scope `manage`. */
+            /** @description The price per unit, overriding the stock's price. Needs a token with the `manage` scope. */
             price?: components["schemas"]["RequestedPrice"];
             quantity: components["schemas"]["Quantity"];
             reference?: components["schemas"]["Reference"] | null;
@@ -473,7 +476,7 @@ export interface components {
              */
             transaction_number: number;
         };
-        /** @description What an event adds to the units of one stock. The sums over all events are the stock's `on_hand` and `held`. */
+        /** @description An event's unit deltas for one stock. The sums over all events are the stock's `on_hand` and `held`. */
         UnitChange: {
             /** Format: int64 */
             held: number;
@@ -481,15 +484,15 @@ export interface components {
             /** Format: int64 */
             on_hand: number;
         };
-        /** @description A change of stocks or of a hold. Events never change. */
+        /** @description A change to stocks or to a hold. Events are immutable. */
         OrderEvent: {
             account?: components["schemas"]["AccountId"];
             /**
              * Format: int64
-             * @description The id of the basket.
+             * @description The basket id.
              */
             basket?: number;
-            /** @description One for each stock that the event is about. */
+            /** @description One per affected stock. */
             changes: components["schemas"]["UnitChange"][];
             /**
              * Format: int64
@@ -500,20 +503,20 @@ export interface components {
             order: components["schemas"]["Order"];
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
             token?: string;
             /** @enum {string} */
             type: "order";
         };
-        /** @description A change of stocks or of a hold. Events never change. */
+        /** @description A change to stocks or to a hold. Events are immutable. */
         HoldEvent: {
             account?: components["schemas"]["AccountId"];
             /**
              * Format: int64
-             * @description The id of the basket.
+             * @description The basket id.
              */
             basket: number;
-            /** @description One for each stock that the event is about. */
+            /** @description One per affected stock. */
             changes: components["schemas"]["UnitChange"][];
             /** @description The deadline of the hold. */
             expires: components["schemas"]["Time"];
@@ -524,15 +527,15 @@ export interface components {
             number: number;
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
             token?: string;
             /** @enum {string} */
             type: "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired";
         };
-        /** @description A change of stocks or of a hold. Events never change. */
+        /** @description A change to stocks or to a hold. Events are immutable. */
         StockEvent: {
             account?: components["schemas"]["AccountId"];
-            /** @description One for each stock that the event is about. */
+            /** @description One per affected stock. */
             changes: components["schemas"]["UnitChange"][];
             /**
              * Format: int64
@@ -540,10 +543,10 @@ export interface components {
              */
             number: number;
             reference?: components["schemas"]["Reference"];
-            /** @description For the type `stock_changed`: the stock afterwards. */
+            /** @description For the type `stock_changed`: the resulting stock. */
             stock: components["schemas"]["InventoryStock"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
             token?: string;
             /** @enum {string} */
             type: "stock_changed";
@@ -551,7 +554,7 @@ export interface components {
         /** @description An event that a later server has added. Its `type` is a name that this package does not know. */
         LaterEvent: {
             account?: components["schemas"]["AccountId"];
-            /** @description One for each stock that the event is about. */
+            /** @description One per affected stock. */
             changes: components["schemas"]["UnitChange"][];
             /**
              * Format: int64
@@ -560,7 +563,7 @@ export interface components {
             number: number;
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
             token?: string;
             /** @enum {string} */
             type: "(a later type)";
@@ -604,7 +607,7 @@ export interface components {
             name: components["schemas"]["StockName"];
             reference?: components["schemas"]["Reference"] | null;
         };
-        /** @description Subtracts from the units on hand, even below those that are held. */
+        /** @description Subtracts from the units on hand, even below the held quantity. */
         LowerStockBody: {
             /** @enum {string} */
             action: "lower";
@@ -615,11 +618,11 @@ export interface components {
             reference?: components["schemas"]["Reference"] | null;
             /**
              * Format: uint64
-             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+             * @description The change is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
              */
             version?: number;
         };
-        /** @description Changes the given fields together, and keeps the others. */
+        /** @description Updates the given fields atomically and leaves the others unchanged. */
         SetStockBody: {
             /** @enum {string} */
             action: "set";
@@ -629,8 +632,8 @@ export interface components {
             name: components["schemas"]["StockName"];
             /**
              * Format: int64
-             * @description The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
-             *     It can be less than is held.
+             * @description The unsold units in stock: includes held units, but not sold units awaiting shipment.
+             *     It can be less than the held quantity.
              */
             on_hand?: number | null;
             /** @description False closes the stock. */
@@ -638,7 +641,7 @@ export interface components {
             price?: components["schemas"]["RequestedPrice"] | null;
             /**
              * Format: int64
-             * @description In place of `on_hand`: what can be bought now, without held units.
+             * @description An alternative to `on_hand`: the available quantity, excluding held units.
              */
             quantity?: number | null;
             reference?: components["schemas"]["Reference"] | null;
@@ -647,7 +650,7 @@ export interface components {
             since?: components["schemas"]["Since"];
             /**
              * Format: uint64
-             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+             * @description The change is rejected unless the stock has this version. The `X-Cluster-Id` header identifies its cluster.
              */
             version?: number;
         };
