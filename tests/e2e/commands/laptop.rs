@@ -137,7 +137,7 @@ fn a_start_says_that_it_has_not_applied_an_edit() -> Result<()> {
 }
 
 #[test]
-fn commands_and_their_hint_leave_another_cluster_alone() -> Result<()> {
+fn commands_and_their_hints_leave_another_cluster_alone() -> Result<()> {
     let other = Local::start()?;
     let checkout = Checkout::new()?;
     checkout.run(&format!(

@@ -158,7 +158,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
 }
 
 #[test]
-fn a_restore_under_compose_keeps_a_second_one_out_and_gives_hint_after_a_signal() -> Result<()> {
+fn a_restore_under_compose_keeps_a_second_one_out_and_gives_a_hint_after_a_signal() -> Result<()> {
     // In the exported function, $0 and $$ are those of the restore script. A directory stands for the named container.
     let script = r#"docker() {
           case $* in

@@ -247,7 +247,7 @@ async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_replica_with_any_corruption_to_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
+async fn a_replica_with_any_corruption_in_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
     let is_log = |path: &Path| path.starts_with("raft") && path.extension().is_some_and(|extension| extension == "log");
     run_cells(|_, cell| is_log(&cell.path) && cell.others == Others::BehindAndLeaderDown).await
 }

@@ -109,7 +109,7 @@ pub enum Command {
     /// Show what an account owns and holds.
     #[command(after_help = account::EXAMPLES)]
     Account {
-        /// Account ID.
+        /// The account to show.
         id: AccountId,
     },
     /// Show an order.

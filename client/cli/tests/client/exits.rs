@@ -31,7 +31,7 @@ async fn every_exit_code_comes_with_the_next_step() {
 }
 
 #[tokio::test]
-async fn a_value_of_the_user_is_not_taken_for_hint() {
+async fn a_value_of_the_user_is_not_taken_for_a_hint() {
     let fake = Fake::start().await;
     let output = bazaar(&fake, &["account", "bazaar x"]).await;
     ended(&output, 2, "'bazaar x'");

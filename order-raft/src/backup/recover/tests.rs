@@ -271,7 +271,7 @@ fn a_corrupt_log_is_used_up_to_the_corruption() {
 }
 
 #[test]
-fn no_corruption_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
+fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 8);
     // The corrupt replica has the newer state, so that it is tried first.
