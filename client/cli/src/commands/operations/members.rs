@@ -63,26 +63,26 @@ enum MembersCommand {
                             it with an empty data directory."
     )]
     Add {
-        /// Replica ID.
+        /// The replica's ID.
         id: ReplicaId,
     },
     /// Remove a replica. Stop it afterwards.
     #[command(after_help = "Examples:\n  bazaar members remove 4")]
     Remove {
-        /// Replica ID.
+        /// The replica's ID.
         id: ReplicaId,
     },
     /// Replace a member that lost its data.
     #[command(after_help = "Examples:\n  bazaar members replace 3\n\nFirst start the replica with an empty data \
                             directory. 'bazaar cluster replace' does both.")]
     Replace {
-        /// Replica ID.
+        /// The replica's ID.
         id: ReplicaId,
     },
     /// Transfer leadership to a replica.
     #[command(after_help = "Examples:\n  bazaar members transfer 2")]
     Transfer {
-        /// Replica ID.
+        /// The replica's ID.
         id: ReplicaId,
     },
 }
