@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bazaar_protocol::status::events::{CaughtUp, EventDetails, RaftEvent};
-use bazaar_runtime::link::isolation;
+use bazaar_runtime::{link::isolation, ticks};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
@@ -18,15 +18,36 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often a replica without a leader looks for one, even if Raft reports no change.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A tick that is this late may be the first one after a pause.
+const LATE_MIN: Duration = Duration::from_millis(20);
+/// How long after the end of a pause its SIGCONT may still be reported.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The replica's position right after its main thread stood still.
+struct Stall {
+    ended: Instant,
+    length: Duration,
+    term: u64,
+    log_end: u64,
+}
 
 impl Node {
     /// Records an event indicating that this replica may be missing entries, and starts observing its catch-up.
     pub(super) fn note_absence(&self, term: u64, event: EventDetails) {
-        let bounds = self.log.bounds();
+        self.note_absence_after(self.log_end(), term, event);
+    }
+
+    fn note_absence_after(&self, log_end: u64, term: u64, event: EventDetails) {
         self.events.note(term, event);
         if since_absence(&self.events.all()).len() == 1 {
-            self.absent_after.send_replace(bounds.last.or(bounds.purged).map_or(0, |entry| entry.index));
+            self.absent_after.send_replace(log_end);
         }
+    }
+
+    /// The index of the last entry, even if it is purged.
+    fn log_end(&self) -> u64 {
+        let bounds = self.log.bounds();
+        bounds.last.or(bounds.purged).map_or(0, |entry| entry.index)
     }
 }
 
@@ -95,15 +116,30 @@ async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
 pub(super) async fn note_signals(node: &Node) {
     let Some(mut is_isolated) = isolation::watch() else { return };
     let Ok(mut resumed) = isolation::resumptions() else { return };
+    // Any thread may handle SIGCONT, so the signal can get here after the entries that waited in the socket have reached
+    // the log. An overdue timer fires before them, so it is the timer that samples the position.
+    let mut ticks = ticks(LOOK_EVERY);
+    let mut stall: Option<Stall> = None;
+    let is_recent = |stall: &Stall| stall.ended.elapsed() < SIGNAL_DELAY_MAX;
+    let sample = |length| Stall { ended: Instant::now(), length, term: node.status().term, log_end: node.log_end() };
     loop {
         tokio::select! {
-            Some(()) = resumed.recv() => node.note_absence(node.status().term, EventDetails::Resumed),
+            biased;
+            due = ticks.tick() => {
+                stall = stall.filter(is_recent);
+                if due.elapsed() > stall.as_ref().map_or(LATE_MIN, |longest| longest.length) {
+                    stall = Some(sample(due.elapsed()));
+                }
+            }
+            Some(()) = resumed.recv() => {
+                let pause = stall.take().filter(is_recent).unwrap_or_else(|| sample(Duration::ZERO));
+                node.note_absence_after(pause.log_end, pause.term, EventDetails::Resumed);
+            }
             Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
                 node.events.note(node.status().term, EventDetails::Isolated);
             } else {
                 node.note_absence(node.status().term, EventDetails::Healed);
             },
-            else => return,
         }
     }
 }

@@ -179,6 +179,12 @@ async fn every_return_names_the_replayed_entries_or_the_installed_snapshot() -> 
                 let (status, body) = cluster.prepared.trade(&format!("{before}-{number}"), "S0", "buy", 1).await?;
                 ensure!(status == 200, "{status} {body}");
             }
+            // A replica can place a pause exactly only if that outlasts one of its ticks.
+            wait_until("the follower has lagged for several ticks", || async {
+                let followers = cluster.prepared.raft(leader).await.ok()?.followers;
+                followers.iter().any(|it| it.id == follower && it.lag_ms.is_none_or(|ms| ms > 300)).then_some(())
+            })
+            .await?;
             let last = applied(leader).await?;
             let expected = if compacts {
                 cluster.succeeds(&["compact"])?;
