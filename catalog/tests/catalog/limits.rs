@@ -88,7 +88,8 @@ async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation
     // The second change invalidates exactly the stocks that the first one has prefetched.
     let prefetch = &names[..PREFETCHES_MAX];
     for (cached, on_hand) in [(&names[..], 8), (prefetch, 7)] {
-        let (leader, changed) = (Arc::clone(&cluster.leader), names.clone());
+        let leader = Arc::clone(&cluster.leader);
+        let changed = names.clone();
         let publish = tokio::spawn(async move { leader.buy_each(&changed, 1).await });
         let invalidation = CatalogToFrontend::Invalidate(InvalidatedStocks::Named(cached.to_vec()));
         assert_eq!(receive(&mut link).await, Some(invalidation));

@@ -151,7 +151,8 @@ fn line(more: &str) -> String {
 }
 
 fn writes() -> Vec<Case> {
-    let (price, bob) = (r#","price":0.01"#, r#","account":"bob""#);
+    let price = r#","price":0.01"#;
+    let bob = r#","account":"bob""#;
     let legacy = |more| format!(r#"{{"stock_name":"GameStart","trade_type":"buy","quantity":1{more}}}"#);
     let form = |more| format!("name=GameStart&order_type=buy&quantity=1{more}");
     let batch = |first, last| {

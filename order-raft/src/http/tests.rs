@@ -208,7 +208,8 @@ async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_c
     cluster.release(u64::MAX);
     let plain = json!({"key": "plain", "name": "A", "type": "buy", "quantity": 1});
     let versioned = json!({"key": "versioned", "name": "A", "type": "buy", "quantity": 1, "stock_version": 1});
-    let (caller, url) = (Caller::new(), url(&cluster, "/orders"));
+    let caller = Caller::new();
+    let url = url(&cluster, "/orders");
     for orders in [json!([versioned]), json!([plain, versioned]), json!([versioned, plain])] {
         let result = caller.post_json::<Value>(&url, &json!({"orders": orders}), WAIT_MAX).await;
         let Err(CallError::Api(error)) = result else { panic!("{orders}: {result:?}") };

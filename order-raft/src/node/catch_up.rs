@@ -92,7 +92,8 @@ async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
                 std::future::pending::<()>().await;
             }
             // Waiting for a leader is not part of the catch-up.
-            (began, pause) = (Instant::now(), RETRY_PAUSE_MIN);
+            began = Instant::now();
+            pause = RETRY_PAUSE_MIN;
         }
     };
     let took_ms = began.elapsed().as_millis() as u64;
@@ -102,7 +103,10 @@ async fn observe(node: &Node, mut log_end: u64) -> CaughtUp {
     for event in since_absence(&node.events.all()) {
         match event.details {
             EventDetails::Truncated { first, .. } => log_end = log_end.min(first.saturating_sub(1)),
-            EventDetails::SnapshotInstalled { index, .. } => (log_end, by_snapshot) = (index, true),
+            EventDetails::SnapshotInstalled { index, .. } => {
+                log_end = index;
+                by_snapshot = true;
+            }
             _ => {}
         }
     }

@@ -310,7 +310,8 @@ impl StateDb {
     pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LastApplied) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         // Looking up a column family takes as long as adding a row, so do it only when the family changes.
-        let (mut current, mut family) = (ROWS, self.family(ROWS));
+        let mut current = ROWS;
+        let mut family = self.family(ROWS);
         put_rows(changes, state, position, |name, key, record| {
             if name != current {
                 (current, family) = (name, self.family(name));

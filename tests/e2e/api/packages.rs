@@ -28,7 +28,8 @@ pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
 /// Runs commands in the directory of the cluster, with the project in `$project`.
 pub(super) fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
     let bash = program("bash").context("bash not found")?;
-    let (directory, project) = (cluster.directory().display(), project().display());
+    let directory = cluster.directory().display();
+    let project = project().display();
     let script = format!("cd '{directory}'; project='{project}'; export PYTHONDONTWRITEBYTECODE=1\n{commands}");
     let log = cluster.directory().join(name).with_extension("log");
     Process::start(bash.to_str().context("the path is not UTF-8")?, ["-euc", &script], &log)

@@ -45,7 +45,9 @@ fn rejection<T: std::fmt::Debug>(result: Result<T, Error>) -> Result<ApiError> {
 #[tokio::test]
 async fn the_rust_client_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
     let (mut cluster, bazaar) = start().await?;
-    let (traded, followed, is_over) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), AtomicBool::new(false));
+    let traded = Mutex::new(Vec::new());
+    let followed = Mutex::new(Vec::new());
+    let is_over = AtomicBool::new(false);
     let mut feed = bazaar.stream_orders(Start::Now, None).await?;
     let trade = async |side| {
         while !is_over.load(Ordering::Relaxed) {
@@ -107,7 +109,8 @@ async fn a_rust_feed_from_now_misses_nothing_if_it_breaks_before_its_first_item(
 #[tokio::test]
 async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<()> {
     let (mut cluster, bazaar) = start().await?;
-    let (key, trade) = (new_key(), buy(1)?);
+    let key = new_key();
+    let trade = buy(1)?;
     bazaar.get_readiness().await?;
     // No call lasts long enough to notice that the frontend is silent, and still the client must leave it.
     let silent = in_use(&cluster, &bazaar);

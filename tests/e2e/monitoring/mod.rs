@@ -4,6 +4,7 @@ mod health;
 mod market;
 mod metrics;
 mod page;
+mod playground;
 mod probes;
 mod request_ids;
 mod traces;

@@ -97,7 +97,10 @@ fn simulate(args: &Args) -> Result<()> {
     let jobs = args.jobs.map_or_else(thread::available_parallelism, Ok)?.get();
     thread::scope(|scope| {
         for job in 0..jobs {
-            let (simulator, options, totals, next_seed) = (&simulator, &options, &totals, &next_seed);
+            let simulator = &simulator;
+            let options = &options;
+            let totals = &totals;
+            let next_seed = &next_seed;
             scope.spawn(move || {
                 use_one_core(job);
                 while let Some(seed) = next_seed() {

@@ -16,7 +16,8 @@ pub fn write(directory: &Path, processes: impl IntoIterator<Item: ToString>) -> 
     fs::write(directory.join("ca.pem"), params.self_signed(&key)?.pem())?;
     let issuer = Issuer::new(params, key);
     for process in processes {
-        let (name, key) = (process.to_string(), KeyPair::generate()?);
+        let name = process.to_string();
+        let key = KeyPair::generate()?;
         let mut params = CertificateParams::new([format!("{name}.bazaar.internal"), "127.0.0.1".to_owned()])?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         fs::write(directory.join(format!("{name}.pem")), params.signed_by(&key, &issuer)?.pem())?;

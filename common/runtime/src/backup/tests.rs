@@ -83,7 +83,8 @@ fn small() -> Vec<u8> {
 fn every_flipped_byte_is_detected() {
     let archive = small();
     let manifest = read_archive(&archive[..], &mut NullSink).unwrap().manifest;
-    let (files_start, files_end) = (header(&manifest).unwrap().len(), archive.len() - blake3::OUT_LEN);
+    let files_start = header(&manifest).unwrap().len();
+    let files_end = archive.len() - blake3::OUT_LEN;
     for position in 0..archive.len() {
         for flip in [0x01, 0x20, 0x80, 0xff] {
             let mut flipped = archive.clone();

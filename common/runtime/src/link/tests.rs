@@ -84,7 +84,8 @@ async fn incoming_messages_wait_while_their_queue_is_full() {
 #[test]
 fn a_frame_is_taken_only_if_it_is_complete_and_within_the_limit() {
     let bytes = framed(&"text");
-    let (length, frame) = (bytes.len() - LENGTH_BYTES, &bytes[LENGTH_BYTES..]);
+    let length = bytes.len() - LENGTH_BYTES;
+    let frame = &bytes[LENGTH_BYTES..];
     let mut buffer = BytesMut::from(&[&bytes[..], &bytes[..bytes.len() - 1]].concat()[..]);
     assert_eq!(next_frame(&mut buffer, length).unwrap().unwrap(), frame);
     assert_eq!(next_frame(&mut buffer, length).unwrap(), None);

@@ -103,7 +103,9 @@ fn a_count_keeps_the_trades_since_its_reading_and_applies_once() {
 #[test]
 fn a_listing_and_an_update_set_the_fields_that_they_name() {
     let price = Cents::new(7).unwrap();
-    let (max_quantity, sellers, max_per_account) = (Some(9), Sellers::Owners, Some(2));
+    let max_quantity = Some(9);
+    let sellers = Sellers::Owners;
+    let max_per_account = Some(2);
     let expected = Stock { price, max_quantity, sellers, max_per_account, ..stock(5, None) };
     let list = ListingChange::List { price, quantity: 5, max_quantity, sellers, max_per_account };
     assert_eq!(decide_listing(None, 0, &listing(list)), Ok(expected));

@@ -15,7 +15,8 @@ fn every_list_of_holds_continues_after_its_cursor_and_shows_whether_more_follow(
     // Ann has made the holds with odd ids, with her own token. The others have neither an account nor a token.
     let hold = |id: u64| {
         let ann = (id % 2 == 1).then_some("ann");
-        let (made, expires) = (Timestamp::default(), Timestamp::default());
+        let made = Timestamp::default();
+        let expires = Timestamp::default();
         Hold { id, made, expires, account: ann.map(|ann| ann.parse().unwrap()), token: ann.map(Into::into) }
     };
     let holds: Holds = (1..=10).map(hold).collect();

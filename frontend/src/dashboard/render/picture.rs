@@ -209,7 +209,8 @@ fn process(key: &str, node: &Node, at: Point, radius: Option<f64>) -> Markup {
     let verbs: Vec<&str> = node.verbs.iter().map(|verb| verb.as_str()).collect();
     let is_button = !verbs.is_empty();
     let shape = |class: &str, margin: f64| {
-        let (x, y) = (ring::BOX_HALF.x + margin, ring::BOX_HALF.y + margin);
+        let x = ring::BOX_HALF.x + margin;
+        let y = ring::BOX_HALF.y + margin;
         html! {
             @if let Some(radius) = radius { circle class=(class) r=(radius + margin) { } }
             @else { rect class=(class) x=(-x) y=(-y) width=(2.0 * x) height=(2.0 * y) rx=(10.0 + margin) { } }

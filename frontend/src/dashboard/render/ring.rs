@@ -80,13 +80,15 @@ impl Ring {
 
     /// The line between two replicas.
     pub(super) fn chord(&self, from: usize, to: usize) -> [Point; 2] {
-        let (from, to) = (self.centre(from), self.centre(to));
+        let from = self.centre(from);
+        let to = self.centre(to);
         [from.towards(to, self.node_radius + GAP), to.towards(from, self.node_radius + GAP)]
     }
 
     /// The label for the line between two neighbours, on the outside of the ring.
     pub(super) fn beside(&self, from: usize, to: usize) -> Label {
-        let (from, to) = (self.centre(from), self.centre(to));
+        let from = self.centre(from);
+        let to = self.centre(to);
         let Point { x, y } = from.towards(to, from.distance(to) / 2.0);
         if from.y == to.y {
             Label { at: point(x, y + 2.0 * GAP), anchor: "middle" }
@@ -113,7 +115,8 @@ impl Ring {
     fn around(&self, to: Point) -> (Vec<Point>, Point) {
         let Point { x, y } = FRONTEND;
         let reach = self.node_radius + GAP;
-        let (above, below) = (point(x, y - BOX_HALF.y - GAP / 2.0), point(x, y + BOX_HALF.y + GAP / 2.0));
+        let above = point(x, y - BOX_HALF.y - GAP / 2.0);
+        let below = point(x, y + BOX_HALF.y + GAP / 2.0);
         let label_below = point(x + GAP, below.y + 1.5 * GAP);
         if to.y == y {
             let start = point(x + BOX_HALF.x + GAP, y);

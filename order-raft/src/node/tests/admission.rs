@@ -81,7 +81,8 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     let node = &cluster.node;
     let address = cluster.config.replica(LEADER).unwrap().service.to_string();
     let admit_after_call = async |named: &str| loop {
-        let (from, to) = (tls::Identity::Catalog, tls::Identity::Replica(LEADER));
+        let from = tls::Identity::Catalog;
+        let to = tls::Identity::Replica(LEADER);
         let mut dialer = Dialer::new(Connector::default(), from, to, address.clone());
         let refused = dialer.dial(ClientHello { wants_status: false }, Some(named)).await.map(drop).unwrap_err();
         assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");

@@ -44,7 +44,8 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
         tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         address
     };
-    let (willing, foreign) = (replica_of(CLUSTER).await, replica_of("other").await);
+    let willing = replica_of(CLUSTER).await;
+    let foreign = replica_of("other").await;
     let add = |id, peers: &str, admin: &str| MemberChange::Add {
         id,
         service: "127.0.0.1:2".into(),

@@ -203,7 +203,8 @@ impl Cluster {
         let tls = Tls::default();
         let Started { node, mut tasks, gate, events, .. } =
             start(Arc::clone(&config), path, stores, &work, peers, &tls).await.unwrap();
-        let (following, stop) = (Arc::clone(&node), work.clone());
+        let following = Arc::clone(&node);
+        let stop = work.clone();
         tasks.spawn(async move { following.follow_raft(stop).await.unwrap() });
         let shown = Admin { node: Arc::clone(&node), state: Arc::clone(&state), log, gate, events, data: path.into() };
         for (listener, routes) in [

@@ -290,7 +290,8 @@ async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
 async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
-    let (term, clock) = (node.status().term, node.peers.clock);
+    let term = node.status().term;
+    let clock = node.peers.clock;
     for follower in &cluster.followers {
         assert!(node.answers_within(WAIT_MAX, follower.id).await);
     }

@@ -108,7 +108,8 @@ pub(crate) fn add_rows_with_late_corruption(state: &ReplicatedState, family: &st
     let table = db.db().live_files().unwrap().into_iter().max_by_key(|file| file.size).unwrap();
     let path = db.db().path().join(table.name.trim_start_matches('/'));
     let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
-    let (mut byte, offset) = ([0], table.size as u64 / 10 * 9);
+    let mut byte = [0];
+    let offset = table.size as u64 / 10 * 9;
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }

@@ -14,7 +14,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the lines of the table. The cluster must have no orders yet.
 pub(super) async fn observe(frontend: &str, stand_in: &str) -> Result<Vec<String>> {
-    let (bazaar, later) = (Bazaar::new(frontend)?, Bazaar::new(stand_in)?);
+    let bazaar = Bazaar::new(frontend)?;
+    let later = Bazaar::new(stand_in)?;
     for _ in 0..3 {
         bazaar.create_order(&new_key(), &buy()?).await?;
     }
@@ -133,7 +134,9 @@ async fn limits(later: &Bazaar) -> Result<Vec<String>> {
     let overloaded = later.retry_for(SECOND).create_order(&"overloaded-1".parse()?, &buy()?).await;
     let connections = async |name| anyhow::Ok(later.get_stock(format!("Connections-{name}").parse()?).await?.quantity);
 
-    let (busy, slow, silent) = (Bazaar::new(later.url())?, "Slow-1".parse()?, "Silent-1".parse()?);
+    let busy = Bazaar::new(later.url())?;
+    let slow = "Slow-1".parse()?;
+    let silent = "Silent-1".parse()?;
     try_join_all((0..200).map(|_| busy.get_stock(slow))).await?;
     let behind = async {
         wait_until("64 calls wait", || async { (connections("Silent-1").await.ok()? >= 64).then_some(()) }).await?;

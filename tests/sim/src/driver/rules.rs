@@ -127,7 +127,8 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     let context = cluster.context;
     let (leader, _) = calms_down(cluster).await?;
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
-    let (slow, time) = (dice.pick(&followers), dice.millis(4_000..6_000));
+    let slow = dice.pick(&followers);
+    let time = dice.millis(4_000..6_000);
     Call::Set(slow.host(), Setting::SyncTime(time)).send().await?;
     // A replica knows how slow its disk is after a few syncs.
     sleep(time * dice.pick(&[0, 3, 3])).await;
@@ -137,7 +138,8 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     let trades = async {
         // Let the transfer start first.
         sleep(POLL_PAUSE / 4).await;
-        let (began, mut traded_at) = (context.now(), context.now());
+        let began = context.now();
+        let mut traded_at = context.now();
         while context.now() < began + time + TRANSFER_PAUSE_MAX {
             // A frontend holds a trade while there is no leader, so a success can be late too.
             let has_traded = clients.can_trade().await?;

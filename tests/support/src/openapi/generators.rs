@@ -38,7 +38,8 @@ impl Document {
 
     /// Whether no value matches both schemas, whatever fields a later server adds to a response.
     fn are_disjoint(&self, first: &Value, second: &Value) -> Result<bool> {
-        let (first, second) = (self.resolved(first)?, self.resolved(second)?);
+        let first = self.resolved(first)?;
+        let second = self.resolved(second)?;
         let differ = |a: Vec<&str>, b: Vec<&str>| !a.is_empty() && !b.is_empty() && !a.iter().any(|x| b.contains(x));
         if differ(types(first), types(second)) || differ(texts(&first["enum"]), texts(&second["enum"])) {
             return Ok(true);

@@ -116,7 +116,8 @@ async fn the_mark_never_covers_what_is_written_while_a_sync_runs() {
     let mut first = append(log, 6..=6).await;
     assert_eq!(disk.next_sync().await.mark, mark(2, 5), "the mark is written after the sync");
     let mut second = append(log, 7..=7).await;
-    let (mut voter, vote) = (log.clone(), vote(3));
+    let mut voter = log.clone();
+    let vote = vote(3);
     let mut voting = pin!(voter.save_vote(&vote));
     assert!(futures::poll!(voting.as_mut()).is_pending());
     assert!(futures::poll!(&mut first).is_pending());

@@ -99,7 +99,8 @@ pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) 
 pub async fn audit_rows(replicas: &[Replica]) -> Vec<Row> {
     // `findings` has, for each invariant, the highest number of items that a replica has checked, and the problems that
     // all replicas have found.
-    let (mut rows, mut findings) = (Vec::new(), BTreeMap::<String, (u64, Vec<String>)>::new());
+    let mut rows = Vec::new();
+    let mut findings = BTreeMap::<String, (u64, Vec<String>)>::new();
     for (Replica { id, .. }, audit) in replicas.iter().zip(join_all(replicas.iter().map(Replica::audit)).await) {
         match audit {
             Ok(audit) => {

@@ -250,8 +250,8 @@ async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
     let mut problems = Vec::new();
     let mut steps = Vec::new();
     for &id in &outcome.returned {
-        let running = cluster.connected().and_then(|cluster| cluster.responsive_replicas());
-        let (Ok(running), Ok(config)) = (running, cluster.context.cluster()) else { break };
+        let Ok(running) = cluster.connected().and_then(|cluster| cluster.responsive_replicas()) else { break };
+        let Ok(config) = cluster.context.cluster() else { break };
         let waiting = with_progress(cluster, Some(id), catch_up::wait(id, &running, config.replicas.len(), outcome.at));
         match cluster.context.printer.wait_for(&format!("replica-{id} to catch up"), waiting).await {
             Ok(mut new) => {

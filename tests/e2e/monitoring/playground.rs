@@ -1,0 +1,292 @@
+//! The dashboard of a local cluster in a real browser: its fault controls and replays.
+
+use std::{env, fs, path::PathBuf, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{Cluster, cluster::REPLICAS, project, wait_until};
+use serde_json::json;
+
+use super::page::{CLUSTER_VIEW, ENTER, WIDE, check_console};
+use crate::{browser::Browser, commands::local_cluster::Local};
+
+/// If set, screenshots and the frames of a recording are saved in this directory.
+const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
+/// The README's recording is narrow, so that its text can be read on that page.
+const README_WIDTH: u64 = 1_280;
+/// `scripts/pictures/screenshots` plays the frames at the same rate.
+const FRAME_EVERY: Duration = Duration::from_millis(400);
+const SELECTED: &str = "#part-cluster [aria-pressed=true]";
+
+/// A cluster of `bazaar cluster`, and a browser that shows its dashboard with the controls.
+struct Playground {
+    page: Browser,
+    local: Local,
+    screenshots: Option<PathBuf>,
+}
+
+impl Playground {
+    async fn start() -> Result<Self> {
+        let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
+        let mut prepared = Cluster::prepare("")?;
+        if screenshots.is_some() {
+            // The pictures show how long the failover has taken.
+            prepared = prepared.with_product_timeouts()?;
+        }
+        let local = Local { prepared };
+        fs::copy(project().join("config/stocks.toml"), local.prepared.directory().join("stocks.toml"))?;
+        let page = Browser::open(local.prepared.directory()).await?;
+        let started = local.succeeds(&["start"])?;
+        let url = started.lines().find_map(|line| line.trim().strip_prefix("dashboard:")).context("no dashboard")?;
+        page.set_appearance(WIDE, "light").await?;
+        page.go(url.trim()).await?;
+        page.wait_for("the leader is selected", "!!document.querySelector('.leader[aria-pressed=true]')").await?;
+        Ok(Self { page, local, screenshots })
+    }
+
+    /// Waits until the selected process has exactly these buttons.
+    async fn offers(&self, verbs: &str) -> Result<()> {
+        let buttons = "[...document.querySelectorAll('#controls button:not([aria-disabled])')]";
+        self.page.wait_for(verbs, &format!("{buttons}.map((it) => it.dataset.verb).join(' ') === '{verbs}'")).await
+    }
+
+    /// Presses a button, as soon as the previous command has ended.
+    async fn press(&self, verb: &str) -> Result<()> {
+        self.page.click(&format!("[data-verb={verb}]:not([aria-disabled])")).await
+    }
+
+    async fn start_trading(&self) -> Result<()> {
+        self.page.click("#slow-trades").await?;
+        self.page.wait_for("the page trades", "document.querySelectorAll('#log .lane a.cell').length === 63").await
+    }
+
+    /// Replays the step of the newest story that has this `text`, and checks the label of its arrow.
+    async fn replay(&self, text: &str, label: &str) -> Result<()> {
+        self.page.wait_for_text("div.failover", text).await?;
+        let step = format!("[...document.querySelectorAll('.step')].find((step) => step.innerText.includes({text:?}))");
+        self.page.eval(&format!("{step}.click()")).await?;
+        self.page.wait_for_text("#replay", label).await
+    }
+
+    /// Checks that the diagram, the logs and the last step are visible without scrolling.
+    async fn check_single_screen(&self) -> Result<()> {
+        let bottom = |css| format!("document.querySelector('{css}').getBoundingClientRect().bottom");
+        let [log, step, list] = ["#log", "div.failover li:last-child", "#part-failovers"].map(bottom);
+        self.page.wait_for("all fits", &format!("{log} + scrollY <= innerHeight && {step} <= {list} + 1")).await
+    }
+
+    /// Records a scene for the README, if pictures are wanted.
+    async fn film(&self, scene: u32, frames: u32) -> Result<()> {
+        let Some(directory) = &self.screenshots else { return Ok(()) };
+        let mut ticks = tokio::time::interval(FRAME_EVERY);
+        for frame in 0..frames {
+            ticks.tick().await;
+            self.page.screenshot_of_window(&directory.join(format!("frame-{scene}-{frame:02}.png"))).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the page shows exactly these replicas, each with the state and the log that it reports itself.
+    /// `absent` is the state of a replica that is not expected to respond, or to know its state.
+    async fn wait_agrees(&self, replicas: &[u64], absent: Option<(u64, &str)>) -> Result<()> {
+        const SHOWN: &str = "[...document.querySelectorAll('body:not(.stale) .lane')].map((lane) => [
+            document.querySelector(`#part-cluster [data-node='${lane.dataset.replica}']`).ariaLabel.replace(/, no \\w+/, ''),
+            lane.querySelector('small').innerText,
+            [...lane.querySelectorAll('.cell[title]')].at(-1)?.title.split(',')[0] ?? null,
+        ]).map((row) => /term/.test(row[0]) ? row : [row[0]])";
+        let cluster = &self.local.prepared;
+        let compare = async || {
+            let mut expected = Vec::new();
+            for &id in replicas {
+                if let Some((_, state)) = absent.filter(|(other, _)| *other == id) {
+                    expected.push(json!([format!("replica {id}, {state}")]));
+                    continue;
+                }
+                let health = cluster.health(id).await?;
+                let cut = if health.isolated { ", cut off" } else { "" };
+                let node = format!("replica {id}, {}, term {}{cut}", health.role_name(), health.term);
+                if health.has_no_data() {
+                    expected.push(json!([node, "no data", null]));
+                    continue;
+                }
+                let log = cluster.raft(id).await?.log;
+                let committed = log.committed.context("nothing is committed")?.index;
+                let last = log.last.and_then(|last| log.entry(last)).map(|last| format!("entry {}", last.index));
+                expected.push(json!([node, format!("commit index {committed}"), last]));
+            }
+            let shown = self.page.eval(SHOWN).await?;
+            ensure!(shown == json!(expected), "the page shows {shown}, and not {}", json!(expected));
+            Ok(())
+        };
+        match wait_until("the page agrees", || async { compare().await.ok() }).await {
+            Ok(()) => Ok(()),
+            Err(_) => compare().await,
+        }
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result<()> {
+    let playground = Playground::start().await?;
+    let page = &playground.page;
+    page.set_appearance(README_WIDTH, "light").await?;
+    playground.start_trading().await?;
+    playground.film(1, 5).await?;
+    // The failover is faster than the page's slow trades, so only a continuous load is sure to be interrupted.
+    let load = async {
+        for number in 0_u64..100_000 {
+            playground.local.prepared.trade(&format!("load-{number}"), "GameStart", "buy", 1).await?;
+        }
+        anyhow::Ok(())
+    };
+    let kill = async {
+        playground.press("kill").await?;
+        playground.film(2, 8).await
+    };
+    tokio::select! {
+        result = load => result?,
+        result = kill => result?,
+    }
+    page.wait_for_text(SELECTED, "down").await?;
+    page.wait_for("the rest of its log is unknown", "!!document.querySelector('.lane.stale .unknown')").await?;
+    playground.offers("restart").await?;
+    playground.press("restart").await?;
+    page.wait_for_text("div.failover", "by replaying").await?;
+    playground.film(3, 7).await?;
+    playground.check_single_screen().await?;
+    page.click("#slow-trades").await?;
+    let steps = [
+        ("asked for votes", "RequestVote"),
+        ("voted for", "vote granted"),
+        ("confirms that", "Health checks"),
+        ("by replaying", "log entries"),
+    ];
+    for (scene, (text, label)) in (4..).zip(steps) {
+        playground.replay(text, label).await?;
+        playground.film(scene, 5).await?;
+    }
+    page.click("#replay-end").await?;
+
+    page.click("#slow-trades").await?;
+    page.click("#part-cluster .follower").await?;
+    playground.press("kill").await?;
+    page.wait_for("it misses entries", "document.querySelectorAll('.lane.stale .unknown').length > 3").await?;
+    playground.press("compact").await?;
+    page.wait_for_text("#log", "compacted into a snapshot").await?;
+    playground.press("restart").await?;
+    playground.replay("installed a snapshot", "InstallSnapshot").await?;
+    if let Some(directory) = &playground.screenshots {
+        page.screenshot_of_window(&directory.join("replay.png")).await?;
+    }
+    check_console(page).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_playground_isolates_and_pauses_the_selected_process() -> Result<()> {
+    let playground = Playground::start().await?;
+    let page = &playground.page;
+    if let Some(directory) = &playground.screenshots {
+        go_shopping(page).await?;
+        page.screenshot(WIDE, &directory.join("market.png")).await?;
+        page.click(CLUSTER_VIEW).await?;
+    }
+    playground.start_trading().await?;
+    page.send_keys("[data-verb=isolate]", ENTER).await?;
+    playground.offers("kill pause restart heal").await?;
+    page.wait_for("the old leader's entry conflicts", "!!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for_text(SELECTED, "no quorum").await?;
+    playground.check_single_screen().await?;
+    page.click("#hold").await?;
+    page.click("#log .cell.conflicting").await?;
+    page.wait_for_text("#entry", "does not know it to be committed").await?;
+    playground.press("heal").await?;
+    page.wait_for_text("#failovers", "from its log").await?;
+    ensure!(page.eval("!!document.querySelector('#log .cell.conflicting')").await? == true, "the logs have moved");
+    page.click("#hold").await?;
+    page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for("its place is marked", "!!document.querySelector('td.overwritten .committed')").await?;
+    page.wait_for_text("#entry", "This overwrote the entry of term").await?;
+
+    for (process, running) in [("1", "kill pause restart isolate"), ("catalog", "kill pause restart")] {
+        let node = format!("#part-cluster [data-node='{process}']");
+        page.send_keys(&node, ENTER).await?;
+        playground.offers(running).await?;
+        playground.press("pause").await?;
+        playground.offers("kill resume restart").await?;
+        page.wait_for_text(&node, "paused").await?;
+        page.wait_for_text(".sentence", "paused").await?;
+        playground.press("resume").await?;
+        playground.offers(running).await?;
+    }
+    check_console(page).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn an_open_page_agrees_with_the_cluster_after_every_command() -> Result<()> {
+    let playground = Playground::start().await?;
+    let Playground { page, local, .. } = &playground;
+    let after = async |command: &str, replicas: &[u64], absent| {
+        match command.split(' ').collect::<Vec<_>>().as_slice() {
+            ["cluster", arguments @ ..] => local.succeeds(arguments)?,
+            arguments => local.prepared.run_bazaar("members", arguments).await?,
+        };
+        playground.wait_agrees(replicas, absent).await.with_context(|| format!("after '{command}'"))
+    };
+    for (command, absent) in [
+        ("members transfer 2", None),
+        ("cluster pause 1", Some((1, "paused"))),
+        ("cluster resume 1", None),
+        ("cluster isolate 1", None),
+        ("cluster heal", None),
+        ("cluster stop 1", Some((1, "down"))),
+        ("cluster start", None),
+        ("cluster kill 1", Some((1, "down"))),
+    ] {
+        after(command, &REPLICAS, absent).await?;
+    }
+    fs::remove_dir_all(local.data().join("replica-1"))?;
+    for command in ["cluster restart 1", "members replace 1", "cluster compact", "cluster replace 3"] {
+        after(command, &REPLICAS, None).await?;
+    }
+
+    let four = [1, 2, 3, 4];
+    local.prepared.write_config(&four)?;
+    local.succeeds(&["start"])?;
+    after("members add 4", &four, None).await?;
+    after("members remove 4", &four, Some((4, "removed"))).await?;
+    after("cluster stop 4", &REPLICAS, None).await?;
+    local.prepared.write_config(&REPLICAS)?;
+
+    page.click("#log a.cell[tabindex='0']").await?;
+    page.wait_for_text("#entry", "Entry").await?;
+    // A page without a frontend is marked as outdated, and so claims nothing.
+    after("cluster reset --yes", &[], None).await?;
+    after("cluster start", &REPLICAS, None).await?;
+    page.wait_for_text("#failovers", "No failover yet").await?;
+    ensure!(page.eval("document.querySelector('#entry').innerText").await? == "", "an entry has survived the reset");
+    check_console(page).await
+}
+
+/// Fills every panel of the market, for its screenshot.
+async fn go_shopping(page: &Browser) -> Result<()> {
+    let choose =
+        async |action: &str, name: &str| page.click(&format!("[data-key={name}] [data-action={action}]")).await;
+    page.click("#views a[href$=market]").await?;
+    page.send_keys("#account", "alice").await?;
+    page.replace_text("#quantity", "2").await?;
+    for (names, action, panel) in
+        [(["BoarCo", "NorthMill"], "order", "#orders"), (["GameStart", "MenhirCo"], "hold", "#holds")]
+    {
+        choose("add", names[0]).await?;
+        choose("add", names[1]).await?;
+        page.click(&format!("[data-action={action}]")).await?;
+        page.wait_for_text(panel, names[0]).await?;
+    }
+    choose("add", "AcornWorks").await?;
+    choose("add", "TinWhistle").await?;
+    choose("buy", "HarborLight").await?;
+    page.wait_for_text("#orders", "HarborLight").await?;
+    page.wait_for_text("#positions", "HarborLight").await
+}
